@@ -4,4 +4,5 @@ pub(crate) mod expand;
 pub(crate) mod listing;
 pub(crate) mod query;
 pub(crate) mod search;
+mod seen;
 pub(crate) mod syntax;

@@ -20,8 +20,8 @@ use crate::client::Core;
 use crate::document::Json;
 use crate::error::{Error, Result};
 use crate::events::change::Change;
-use crate::transport::check_collection;
 use crate::transport::rest::{Outgoing, encoded};
+use crate::transport::{check_collection, check_id};
 
 const WAIT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -153,7 +153,9 @@ impl<T> Watch<T> {
         let operation = self.operation();
         let path = match &self.subject {
             Subject::Collection(name) => check_collection(&operation, name).map(|()| name.clone())?,
-            Subject::Partition(id) => format!("partitions/{}", encoded(id)),
+            Subject::Partition(id) => {
+                check_id(&operation, id).map(|()| format!("partitions/{}", encoded(id)))?
+            }
         };
         // A request without a token must not wait: its retry would start at a later "now".
         let started = self.page.is_some();

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use crate::client::Core;
 use crate::document::Json;
 use crate::error::{Error, Result};
+use crate::queries::seen::Seen;
 use crate::transport::{Call, ListQuery};
 
 /// The first sort key of `range`, and the first one after it.
@@ -38,8 +39,48 @@ pub(crate) fn start_and_end<S: AsRef<str>>(range: &impl RangeBounds<S>) -> [Opti
     [start, end]
 }
 
-/// A page on its way.
-type Fetching = BoxFuture<'static, Result<http_api::Page>>;
+/// A page on its way, and the keys that have been seen with it.
+type Fetching = BoxFuture<'static, Result<(http_api::Page, Option<Seen>)>>;
+
+/// The next page, without the documents that were `seen`. Only a query needs that, because no write changes a key.
+async fn fetch(
+    core: Core,
+    call: Call,
+    mut query: ListQuery,
+    seen: Option<Seen>,
+) -> Result<(http_api::Page, Option<Seen>)> {
+    /// The start of a [`Keyed`] or a record.
+    #[derive(Deserialize)]
+    struct Key {
+        id: String,
+        sort: Option<String>,
+    }
+
+    if query.filter.is_none() && query.order_by.is_none() {
+        return Ok((core.data().list(&call, &query).await?, None));
+    }
+    let mut seen = seen.unwrap_or_else(|| Seen::new(query.order_by.as_deref()));
+    seen.check_room(&call.operation)?;
+    let wants_keys = query.keys || query.full;
+    query.keys |= !wants_keys;
+    let mut page = core.data().list(&call, &query).await?;
+    for item in std::mem::take(&mut page.items) {
+        let (id, sort, item) = if wants_keys {
+            let Key { id, sort } = typed(&call.operation, &item)?;
+            (id, sort, item)
+        } else {
+            let Keyed { id, sort, document } =
+                serde_json::from_str::<Keyed<Json>>(item.get()).map_err(|source| {
+                    Error::decode::<Keyed<Json>>(&call.operation, Outcome::NotApplied, source)
+                })?;
+            (id, sort, document)
+        };
+        if seen.is_new(&id, sort.as_deref()) {
+            page.items.push(item);
+        }
+    }
+    Ok((page, Some(seen)))
+}
 
 /// The documents of a collection, or of one partition of a sorted one.
 ///
@@ -64,6 +105,7 @@ pub struct Listing<T> {
     ready: VecDeque<Json>,
     fetching: Option<Fetching>,
     ended: bool,
+    seen: Option<Seen>,
     kind: PhantomData<fn() -> T>,
 }
 
@@ -98,7 +140,7 @@ impl<T> Listing<T> {
 
     pub(crate) fn with_call(core: Core, call: Call, query: ListQuery) -> Self {
         let (ready, fetching, ended) = (VecDeque::new(), None, false);
-        Self { core, call, query, ready, fetching, ended, kind: PhantomData }
+        Self { core, call, query, ready, fetching, ended, seen: None, kind: PhantomData }
     }
 
     crate::request::read_options!();
@@ -146,7 +188,7 @@ impl<T> Listing<T> {
         let Self { core, call, mut query, .. } = self;
         query.keys = true;
         let (ready, fetching, ended) = (VecDeque::new(), None, false);
-        Listing { core, call, query, ready, fetching, ended, kind: PhantomData }
+        Listing { core, call, query, ready, fetching, ended, seen: None, kind: PhantomData }
     }
 
     /// Each document with its key, exact bytes and expiry time, as [`BatchWrite::restore`](crate::BatchWrite::restore)
@@ -155,7 +197,7 @@ impl<T> Listing<T> {
         let Self { core, call, mut query, .. } = self;
         query.full = true;
         let (ready, fetching, ended) = (VecDeque::new(), None, false);
-        Listing { core, call, query, ready, fetching, ended, kind: PhantomData }
+        Listing { core, call, query, ready, fetching, ended, seen: None, kind: PhantomData }
     }
 
     /// The stream that this is already; reads well at the end of a chain.
@@ -174,6 +216,16 @@ impl<T: DeserializeOwned> Listing<T> {
         let page = core.data().list(&call, &query).await?;
         let items = page.items.iter().map(|item| typed(&call.operation, item)).collect::<Result<_>>()?;
         Ok(Page { items, next: page.next_page_token })
+    }
+
+    /// The next page, and the listing of those after it.
+    pub(crate) async fn next_page(mut self) -> Result<(Page<T>, Option<Self>)> {
+        let (core, call, query) = (self.core.clone(), self.call.clone(), self.query.clone());
+        let (page, seen) = fetch(core, call, query, self.seen.take()).await?;
+        let items = page.items.iter().map(|item| typed(&self.call.operation, item)).collect::<Result<_>>()?;
+        self.seen = seen;
+        let rest = page.next_page_token.clone().map(|token| self.page_token(token));
+        Ok((Page { items, next: page.next_page_token }, rest))
     }
 }
 
@@ -196,13 +248,14 @@ impl<T: DeserializeOwned> Stream for Listing<T> {
             }
             let fetching = this.fetching.get_or_insert_with(|| {
                 let (core, call, query) = (this.core.clone(), this.call.clone(), this.query.clone());
-                Box::pin(async move { core.data().list(&call, &query).await })
+                Box::pin(fetch(core, call, query, this.seen.take()))
             });
             let page = std::task::ready!(fetching.as_mut().poll(context));
             this.fetching = None;
             match page {
                 // A page may be empty and still not the last one.
-                Ok(page) => {
+                Ok((page, seen)) => {
+                    this.seen = seen;
                     this.ready = page.items.into();
                     this.ended = page.next_page_token.is_none();
                     this.query.page_token = page.next_page_token;

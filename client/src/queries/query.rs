@@ -57,29 +57,36 @@ impl<T> Query<T> {
     /// The field has this value.
     pub fn equals(mut self, field: &str, value: impl Into<Value>) -> Self {
         self.natural_order.get_or_insert_with(|| field.to_owned());
-        self.filter(&comparison(field, "=", &value.into()))
+        self.and(&comparison(field, "=", &value.into()))
     }
 
     /// The field lies in this range. Null and missing fields lie in none.
     pub fn range<V: Clone + Into<Value>>(mut self, field: &str, range: impl RangeBounds<V>) -> Self {
         self.natural_order = Some(field.to_owned());
-        self.filter(&self::range(field, &range))
+        self.and(&self::range(field, &range))
     }
 
     /// The field has one of these values. The whole filter can have 4 KiB; a [`Search`](crate::Search) takes more.
     pub fn one_of(mut self, field: &str, values: impl IntoIterator<Item = impl Into<Value>>) -> Self {
         self.natural_order.get_or_insert_with(|| field.to_owned());
-        self.filter(&list(field, values))
+        self.and(&list(field, values))
     }
 
     /// The field is an array with this element.
     pub fn contains(self, field: &str, element: impl Into<Value>) -> Self {
-        self.filter(&comparison(field, ":", &element.into()))
+        self.and(&comparison(field, ":", &element.into()))
     }
 
     /// Adds conditions in the syntax of the `filter` parameter. For untrusted values, use [`Self::equals`] and
     /// [`Self::range`], which escape them.
-    pub fn filter(mut self, filter: &str) -> Self {
+    pub fn filter(self, filter: &str) -> Self {
+        // `OR` binds loosest, so it would escape the other conditions.
+        let has_or =
+            filter.split(|letter: char| !letter.is_alphabetic()).any(|word| word.eq_ignore_ascii_case("or"));
+        if has_or { self.and(&format!("({filter})")) } else { self.and(filter) }
+    }
+
+    fn and(mut self, filter: &str) -> Self {
         if !filter.trim().is_empty() {
             let earlier = self.list.filter.map(|earlier| earlier + " AND ").unwrap_or_default();
             self.list.filter = Some(earlier + filter);
@@ -118,6 +125,8 @@ impl<T> Query<T> {
     }
 
     /// All matches. Pages are fetched as the stream is read.
+    ///
+    /// No document appears twice. That takes remembering their keys, so the stream fails after 1,000,000 documents.
     pub fn stream(self) -> Listing<T> {
         let (core, call, list) = self.finish();
         Listing::with_call(core, call, list)
@@ -192,14 +201,11 @@ impl<T: DeserializeOwned + Send + 'static> Query<T> {
         self.stream().page().await
     }
 
-    /// All pages. An error ends the stream.
+    /// The pages of [`Self::stream`]. An error ends the stream.
     pub fn pages(self) -> BoxStream<'static, Result<Page<T>>> {
-        Box::pin(stream::try_unfold(Some(self.finish()), |state| async move {
-            let Some((core, call, list)) = state else { return Ok(None) };
-            let page = Listing::<T>::with_call(core.clone(), call.clone(), list.clone()).page().await?;
-            let next =
-                page.next.clone().map(|token| (core, call, ListQuery { page_token: Some(token), ..list }));
-            Ok(Some((page, next)))
+        Box::pin(stream::try_unfold(Some(self.stream()), |rest: Option<Listing<T>>| async move {
+            let Some(listing) = rest else { return Ok(None) };
+            listing.next_page().await.map(Some)
         }))
     }
 }

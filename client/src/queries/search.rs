@@ -19,6 +19,7 @@ use crate::document::{Doc, RawDoc};
 use crate::error::{Error, Result};
 use crate::queries::listing::start_and_end;
 use crate::queries::query::{comparison, list, range, range_of};
+use crate::queries::seen::Seen;
 use crate::queries::syntax::{Case, ValueType, escaped, timestamp};
 use crate::request::{call_options, read_options};
 use crate::transport::Call;
@@ -373,17 +374,28 @@ impl<T: DeserializeOwned + Send + 'static> Search<T> {
     }
 
     /// All pages, each with a deadline of its own. Only the first has a total. An error ends the stream.
+    ///
+    /// No document appears twice. That takes remembering their keys, so the stream fails after 1,000,000 documents,
+    /// unless it is a [`Self::scan`] without an order.
     pub fn pages(self) -> BoxStream<'static, Result<SearchPage<T>>> {
-        Box::pin(stream::try_unfold(Some(self), |search: Option<Self>| async move {
-            let Some(mut search) = search else { return Ok::<_, Error>(None) };
-            let page = search.fetch().await?;
+        let order_by = self.request.order_by.as_deref();
+        // A scan is in the order of the keys, which no write changes.
+        let is_scan = order_by.is_none() && (self.request.scan == Some(true) || self.conditions.is_empty());
+        let seen = (!is_scan).then(|| Seen::new(order_by));
+        Box::pin(stream::try_unfold(Some((self, seen)), |state: Option<(Self, Option<Seen>)>| async move {
+            let Some((mut search, mut seen)) = state else { return Ok::<_, Error>(None) };
+            seen.as_ref().map_or(Ok(()), |seen| seen.check_room(&search.call.operation))?;
+            let mut page = search.fetch().await?;
+            if let Some(seen) = &mut seen {
+                page.items.retain(|found| seen.is_new(&found.id, found.sort.as_deref()));
+            }
             search.request.total_size = None;
-            let next = page.next.clone().map(|token| search.page_token(token));
+            let next = page.next.clone().map(|token| (search.page_token(token), seen));
             Ok(Some((page, next)))
         }))
     }
 
-    /// All matches. Pages are fetched as the stream is read.
+    /// The matches of [`Self::pages`], which are fetched as the stream is read.
     pub fn stream(self) -> BoxStream<'static, Result<Doc<T>>> {
         let items = |page: SearchPage<T>| {
             log(&page.warnings);

@@ -17,6 +17,14 @@
       expect: {ok: [{for: [24, 9, -1], repeat: {n: "#"}}, {for: [8, 2, -1], repeat: {n: "#"}}]}
     - {call: {op: count, collection: $all}, faults: [garble-body], expect: {ok: 25}}
 
+- name: a document that moves to a later page appears once
+  each: {order: [{name: unordered, call: {}}, {name: ordered, call: {order_by: n}}]}
+  steps:
+    - store: {counters: [{for: [5], repeat: {id: $#, tag: $, n: "#"}}]}
+    - call: {with: <order.call>, op: query, collection: counters, where: [[tag, "=", $]], page_size: 2}
+      faults: [pass, {first: [{store: {counters: [{id: $0000, tag: $, n: 10}, {id: $0001, tag: $, n: 11}]}}]}]
+      expect: {ok: [{for: [5], repeat: {n: "#"}}]}
+
 - name: a page that fails is an error, not the end
   steps:
     - store: {items: [{for: [5], repeat: {id: $p, sort: s#}}]}

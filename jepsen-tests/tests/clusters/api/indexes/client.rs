@@ -49,6 +49,20 @@ async fn queries(client: &Client, name: &str) -> Result<()> {
     check_eq!((rest().count().await?, rest().page().await?.items.len()), (6, 6));
     let error = items.query().equals("n", 4).page().await.err().context("served without an index")?;
     check_eq!(error.problem().and_then(ProblemKind::of), Some(ProblemKind::NO_INDEX));
+    let other = items.query().equals("the group", "other");
+    check_eq!(other.filter("n = 1 OR n = 2").count().await?, 0);
+
+    // Each write moves its document to a later page.
+    let (mut moving, mut moved) = (group().range("n", 27..).page_size(1).stream(), 0);
+    while let Some(item) = moving.try_next().await? {
+        moved += 1;
+        ensure!(moved <= 3, "{item} came twice");
+        items.add(item["id"].as_str().context("no id")?, "n", 100).await?;
+    }
+    check_eq!(moved, 3);
+    for id in ["27", "28", "29"] {
+        items.add(id, "n", -100).await?;
+    }
     Ok(())
 }
 
