@@ -4,7 +4,7 @@ import type { Core } from "./call.js";
 import { filterText, type Filter, type Scalar } from "./filter.js";
 import { isObject, stringifyJson } from "./json.js";
 import { checkOptions, RANGE, READ } from "./options.js";
-import { scope, SELECTORS, type SortRange } from "./query.js";
+import { scope, type SortRange } from "./query.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { At, Data, Fields, ReadOptions, Stored } from "./types.js";
 import { expect, itemsOf, warn } from "./wire.js";
@@ -53,13 +53,7 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  checkOptions(
-    "aggregate",
-    options,
-    [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"],
-    [...SELECTORS, "limit"],
-    RANGE,
-  );
+  checkOptions("aggregate", options, [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"]);
   const { where, start, end, groupBy, select, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     path: `${scope(collection, options)}:aggregate`,

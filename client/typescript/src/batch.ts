@@ -5,7 +5,7 @@ import { BoroughError, fromProblem, invalid, isBoroughError, isFinal, isRetryabl
 import { stringifyJson } from "./json.js";
 import { BATCH_BYTES_MAX, BATCH_ITEMS_MAX, PARALLEL_READS } from "./limits.js";
 import { batchText, checkOps, toResult, type Op } from "./op.js";
-import { checkOptions, EXPIRY, GUARDS, KEYED, READ } from "./options.js";
+import { checkOptions, KEYED, READ } from "./options.js";
 import { readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { KeyedOptions, ReadOptions } from "./types.js";
 import { byteLength, expect, isDots, itemsOf, segment } from "./wire.js";
@@ -54,7 +54,7 @@ function allResults(call: Call, ops: readonly Op[], reply: Reply): unknown[] {
 }
 
 export async function batchGet(core: Core, ops: readonly Op[], options?: ReadOptions) {
-  checkOptions("batchGet", options, READ, ["stored"]);
+  checkOptions("batchGet", options, READ);
   checkOps(ops);
   if (ops.some((op) => op.action !== "get" || op.options.if !== undefined)) {
     throw invalid("batchGet takes only `get` operations without `if`");
@@ -144,13 +144,9 @@ interface Progress {
  */
 async function writePart(call: Call, part: Part, key: string | undefined): Promise<unknown[]> {
   const ops = part.writes.map(({ op }) => op);
-  const bodyOf = (textOf: (write: Part["writes"][number]) => string) => `{"writes":[${part.writes.map(textOf).join()}]}`;
   const request = {
     path: `/v1/${part.collection}:batchWrite`,
-    body: bodyOf(({ text }) => text),
-    unguarded: ops.some((op) => op.unguarded)
-      ? bodyOf(({ op, position, text }) => (op.unguarded ? batchText(op.unguarded, position) : text))
-      : undefined,
+    body: `{"writes":[${part.writes.map(({ text }) => text).join()}]}`,
     key,
     changes: ops,
     decode: (reply: Reply) => itemResults(call, ops, reply),
@@ -210,16 +206,9 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
   return results;
 }
 
-/** Guards and expiry times belong to the operations, but a program may give the call the same object. */
-function checkWrites(call: string, ops: readonly Op[], options: unknown): void {
-  checkOps(ops);
-  const isUsed = (name: string) => ops.some((op) => op.options[name === "ttlMs" ? "ttl" : name] !== undefined);
-  const repeated = ["ttlMs", "ifMatch", "ifAbsent"].filter((name) => ops.length === 0 || isUsed(name));
-  checkOptions(call, options, [...KEYED, ...repeated], [...GUARDS, ...EXPIRY]);
-}
-
 export async function batchWrite(core: Core, ops: readonly Op[], options?: KeyedOptions) {
-  checkWrites("batchWrite", ops, options);
+  checkOptions("batchWrite", options, KEYED);
+  checkOps(ops);
   const call = writeCall(core, "batchWrite", options);
   const results = await writeAll(call, ops);
   const errors = results.filter((result) => isBoroughError(result));
@@ -229,7 +218,8 @@ export async function batchWrite(core: Core, ops: readonly Op[], options?: Keyed
 }
 
 export async function transact(core: Core, ops: readonly Op[], options?: KeyedOptions) {
-  checkWrites("transact", ops, options);
+  checkOptions("transact", options, KEYED);
+  checkOps(ops);
   const id = ops[0]?.key.id;
   if (id === undefined) return [];
   const reads = ops.every((op) => op.action === "get");
@@ -243,11 +233,9 @@ export async function transact(core: Core, ops: readonly Op[], options?: KeyedOp
     sort: key.sort,
     [action]: value,
   });
-  const text = (all: readonly Op[]) => stringifyJson({ ops: all.map(toWire) });
   return send(call, {
     path: local ? `/v1/partitions/${segment(id)}:transact` : "/v1:transact",
-    body: text(ops),
-    unguarded: ops.some((op) => op.unguarded) ? text(ops.map((op) => op.unguarded ?? op)) : undefined,
+    body: stringifyJson({ ops: ops.map(toWire) }),
     changes: ops.filter(({ action }) => action !== "get" && action !== "check"),
     decode: (reply) => allResults(call, ops, reply),
   });

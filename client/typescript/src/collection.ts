@@ -10,7 +10,7 @@ import { filterText, needsQuery, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
-import { CALL, checkOptions, GUARDS, KEYED, RANGE, READ, UNAPPLIED } from "./options.js";
+import { CALL, checkOptions, isGiven, KEYED, RANGE, READ } from "./options.js";
 import { Partition } from "./partition.js";
 import { list, query, type Cursor, type ListOptions, type QueryOptions, type SortRange } from "./query.js";
 import { deleteAll, inSteps } from "./steps.js";
@@ -78,11 +78,7 @@ function written<T>(key: KeyParts, reply: Reply, revive: Revive): Written & Doc<
   return withData({ ...version(key, reply), created: reply.status === 201 }, revived(reply.body, revive));
 }
 
-/** Other calls refuse a `partition` that is present but has no value. `count` and `size` have always ignored it. */
-function warnOfNoPartition(operation: string, options?: object): void {
-  if (!isObject(options) || !("partition" in options)) return;
-  console.warn(`borough: ${operation}: \`partition\` has no value, so all ids count`);
-}
+const readOptions = ({ timeoutMs, signal, maxStaleMs }: ReadOptions) => ({ timeoutMs, signal, maxStaleMs });
 
 function nullIfMissing(error: unknown): null {
   if (isBoroughError(error, "document-not-found")) return null;
@@ -122,9 +118,10 @@ export class Collection<T, R = AnyReferences> {
     checkOptions("get", options, [...READ, "refreshAheadMs", "stored", "expand"]);
     const { maxStaleMs = -1, refreshAheadMs, stored, expand } = options;
     if (expand) {
-      checkOptions("a get with `expand`", options, [], ["refreshAheadMs", "stored"]);
+      const other = stored ? "stored" : refreshAheadMs !== undefined && "refreshAheadMs";
+      if (other) throw invalid(`\`${other}\` cannot be combined with \`expand\``, other);
       // Unlike a query string, a batch can name any field.
-      return (await batchGet(this.#core, [this.op.get(key, { expand })], options))[0];
+      return (await batchGet(this.#core, [this.op.get(key, { expand })], readOptions(options)))[0];
     }
     const call = readCall(this.#core, `get ${this.name}`, options);
     const { seen, transport } = this.#core;
@@ -146,7 +143,7 @@ export class Collection<T, R = AnyReferences> {
     checkOptions("batchGet", options, [...READ, "fields", "expand"]);
     const { fields, expand } = options;
     const ops = Array.from(keys, (key) => this.op.get(key, { fields, expand }));
-    return (await batchGet(this.#core, ops, options)) as ((Doc<Projected<T, F>> & Expanded<R, X>) | null)[];
+    return (await batchGet(this.#core, ops, readOptions(options))) as ((Doc<Projected<T, F>> & Expanded<R, X>) | null)[];
   }
 
   /** Stores a new document under its `id` (and `sort`), or else under a generated id. */
@@ -217,7 +214,7 @@ export class Collection<T, R = AnyReferences> {
 
   /** Returns whether there was a document. */
   async delete(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<boolean> {
-    const call = this.#writeCall("delete", options, [...KEYED, "ifMatch", "ifAbsent", "ifExists"], GUARDS);
+    const call = this.#writeCall("delete", options, [...KEYED, "ifMatch", "ifAbsent", "ifExists"]);
     const deleted = await send(call, {
       method: "DELETE",
       path: this.#path(splitKey(key)),
@@ -230,7 +227,7 @@ export class Collection<T, R = AnyReferences> {
 
   /** Deletes a document after a cascade of any size. It is not atomic, and all its steps share one timeout. */
   async deleteInSteps(key: Key, options: KeyedOptions & { ifMatch?: string } = {}): Promise<Deletion> {
-    const call = this.#writeCall("deleteInSteps", options, [...KEYED, "ifMatch"], [...GUARDS, "erase"]);
+    const call = this.#writeCall("deleteInSteps", options, [...KEYED, "ifMatch"]);
     const parts = splitKey(key);
     // A step that cuts a cycle can change the document's version, so only the first compares it.
     const later = { headers: { "if-match": "*" }, body: '{"skipCheck":true}' };
@@ -257,7 +254,7 @@ export class Collection<T, R = AnyReferences> {
     return list(this.#core, this.name, options);
   }
 
-  /** The documents that match. An index must narrow the filter, unless you give `scan` or `partition`. */
+  /** The documents that match, each once. An index must narrow the filter, unless you give `scan` or `partition`. */
   query<const F extends Fields<T> | undefined = undefined, const X extends Expand<R> | undefined = undefined>(
     options: QueryOptions<T, F, X>,
   ): Cursor<Doc<Projected<T, F>> & Expanded<R, X>> {
@@ -274,17 +271,16 @@ export class Collection<T, R = AnyReferences> {
   /**
    * Counts documents. A filter needs an index, as in `query`, unless you name a `partition`.
    */
-  async count(where?: Filter<T>, options?: CountOptions): Promise<number> {
+  async count(where?: Filter<T>, options: CountOptions = {}): Promise<number> {
     const filter = filterText(where);
-    checkOptions("count", options, [...READ, ...RANGE, "partition"], [...RANGE, ...(where ? [] : ["where"])], RANGE);
-    const { partition, start, end, timeoutMs, signal, maxStaleMs } = options ?? {};
-    const shared = { where, timeoutMs, signal, maxStaleMs };
-    if ((partition ?? false) !== false) {
+    checkOptions("count", options, [...READ, ...RANGE, "partition"]);
+    const { partition, start, end } = options;
+    const shared = { where, ...readOptions(options) };
+    if (partition !== undefined) {
       const [group] = await this.aggregate({ ...shared, partition, start, end, select: { n: { count: true } } });
       return group?.values.n ?? 0;
     }
-    if ((start ?? end ?? false) !== false) throw invalid("`start` and `end` need a `partition`");
-    warnOfNoPartition(`count ${this.name}`, options);
+    if (isGiven(start ?? end)) throw invalid("`start` and `end` need a `partition`");
     if (filter && needsQuery(filter)) {
       return (await this.query({ ...shared, fields: [], limit: 0, totalSize: true }).page()).totalSize ?? 0;
     }
@@ -302,9 +298,8 @@ export class Collection<T, R = AnyReferences> {
 
   /** The size of the collection, or of one `partition`. */
   async size(options: ReadOptions & { partition?: string } = {}): Promise<Size> {
-    checkOptions("size", options, [...READ, "partition"], ["where", "filter"]);
+    checkOptions("size", options, [...READ, "partition"]);
     const id = options.partition === undefined ? "" : `/${segment(options.partition)}`;
-    if (!id) warnOfNoPartition(`size ${this.name}`, options);
     return send(readCall(this.#core, `size ${this.name}`, options), {
       method: "GET",
       path: `/v1/${this.name}${id}:size`,
@@ -327,8 +322,8 @@ export class Collection<T, R = AnyReferences> {
     return this.#get(call, key, "?view=stored", { "cache-control": "no-cache" }, decode);
   }
 
-  #writeCall(method: string, options: KeyedOptions, taken = [...KEYED, "ttlMs", "ifMatch", "ifAbsent"], refused = UNAPPLIED): Call {
-    checkOptions(method, options, taken, refused);
+  #writeCall(method: string, options: KeyedOptions, taken = [...KEYED, "ttlMs", "ifMatch", "ifAbsent"]): Call {
+    checkOptions(method, options, taken);
     return writeCall(this.#core, `${method} ${this.name}`, options);
   }
 
@@ -374,14 +369,12 @@ export class Collection<T, R = AnyReferences> {
     suffix: string,
     body: unknown,
     options: WriteOptions,
-    unguarded?: string,
   ): Promise<Written & Doc<T>> {
     return send(call, {
       method,
       path: this.#path(key) + suffix + queryString({ ttl: ttlText(options.ttlMs) }),
       headers: preconditions(options),
       body: stringifyJson(body),
-      unguarded,
       changes: [{ collection: this.name, key }],
       decode: (reply) => written<T>(key, reply, this.#core.revive),
     });
@@ -392,7 +385,7 @@ export class Collection<T, R = AnyReferences> {
     const tails = tailsOf(body.merge);
     if (tails.length === 0) return this.#write(call, "POST", key, ":update", body, options);
     try {
-      return await this.#write(call, "POST", key, ":update", guarded(body, tails), options, stringifyJson(body));
+      return await this.#write(call, "POST", key, ":update", guarded(body, tails), options);
     } catch (error) {
       // Without a condition of the caller's, the one that failed is the guard of the typed arrays.
       if (!isConflict(error) || error.field !== "if" || "if" in changes) throw error;
@@ -411,7 +404,7 @@ export class Collection<T, R = AnyReferences> {
     options: WriteOptions & ModifyOptions<T>,
   ): Promise<Written & Doc<T>> {
     const { orCreate, ttlMs } = options;
-    checkOptions("an update with a function", options, [...CALL, "ttlMs", "orCreate"], [...UNAPPLIED, "idempotencyKey"]);
+    checkOptions("an update with a function", options, [...CALL, "ttlMs", "orCreate"]);
     const call = readCall(this.#core, `update ${this.name}`, options);
     const { revive } = this.#core;
     for (;;) {
@@ -447,7 +440,7 @@ function preconditions(options: WriteOptions): Record<string, string> {
   // Ignoring it would make a conditional write unconditional.
   if ("if" in options) throw invalid("the option `if` needs a transaction, or an update's changes");
   const headers: Record<string, string> = {};
-  if (options.ifMatch !== undefined) headers["if-match"] = checkHeader("ifMatch", options.ifMatch);
+  if (isGiven(options.ifMatch)) headers["if-match"] = checkHeader("ifMatch", options.ifMatch);
   if (options.ifAbsent) headers["if-none-match"] = "*";
   return headers;
 }

@@ -12,14 +12,13 @@ import { and, conditionText, filterText, type Filter } from "./filter.js";
 import { snapshot } from "./json.js";
 import { WRITE_PAGE_SIZE } from "./limits.js";
 import { changesBody, Op, tailsOf } from "./op.js";
-import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
-import { query, SELECTORS } from "./query.js";
+import { CALL, checkOptions } from "./options.js";
+import { query } from "./query.js";
 import { writeCall } from "./transport.js";
 import type { CallOptions, Changes, Ttl } from "./types.js";
 import { keyOf, ttlText, type KeyParts } from "./wire.js";
 
 const TAKEN = [...CALL, "scan", "partition", "strict"];
-const REFUSED = [...GUARDS, ...SELECTORS, "limit", "idempotencyKey"];
 const DUE_TO_REFERRERS = ["still-referenced", "cascade-too-large", "write-too-costly"];
 
 /** The deadline applies to each request. */
@@ -39,9 +38,9 @@ export interface ManyOptions extends CallOptions {
 type Write = (key: KeyParts, guard: { ifMatch: string; if?: string }) => Op;
 
 export function updateMany<T>(core: Core, name: string, where: Filter<T>, changes: Changes<T>, options: ManyOptions & Ttl = {}) {
-  checkOptions("updateMany", options, [...TAKEN, "ttlMs"], [...REFUSED, ...EXPIRY, "orCreate"]);
+  checkOptions("updateMany", options, [...TAKEN, "ttlMs"]);
   const { if: own, ...body } = changesBody(changes);
-  checkOptions("updateMany", body, [], ["orCreate"]);
+  if (body.orCreate) throw invalid("updateMany changes only the documents that exist, so it takes no `orCreate`", "orCreate");
   // Their guard's failure would look like a document that no longer matches.
   if (tailsOf(body.merge).length > 0) throw invalid("a merge cannot shorten a typed array; use `set`", "merge");
   const value = snapshot(body);
@@ -51,7 +50,7 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
 }
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
-  checkOptions("deleteMany", options, TAKEN, REFUSED);
+  checkOptions("deleteMany", options, TAKEN);
   return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard), true);
 }
 

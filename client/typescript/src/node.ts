@@ -14,6 +14,7 @@ import { clearTimeout as clearNodeTimeout, setTimeout as setNodeTimeout } from "
 import tls from "node:tls";
 import { urlToHttpOptions } from "node:url";
 import { onAbort } from "./abort.js";
+import { invalid } from "./error.js";
 import { shortcuts, type Fetch, type Incoming, type Outgoing } from "./exchange.js";
 import { aborted, IDLE_MS, Pool, requestText, type Platform } from "./node/pool.js";
 
@@ -90,7 +91,7 @@ export function nodeFetch(options: AgentOptions = {}): Fetch {
   return fetch;
 }
 
-/** The options that add `BOROUGH_CA` to the usual roots. Those may suffice, so a bad file is only a warning. */
+/** The options that add `BOROUGH_CA` to the usual roots. */
 function environmentTrust(options: AgentOptions): AgentOptions {
   if (options.ca ?? options.secureContext) return {};
   let file: string | undefined;
@@ -107,7 +108,7 @@ function environmentTrust(options: AgentOptions): AgentOptions {
     for (const pem of added) (secureContext.context as { addCACert(pem: string): void }).addCACert(pem);
     return { secureContext };
   } catch (error) {
-    if (file) console.warn(`borough: BOROUGH_CA is ignored: ${String(error)}`);
+    if (file) throw invalid(`cannot use BOROUGH_CA: ${String(error)}; correct or unset it`);
     return {};
   }
 }

@@ -5,7 +5,7 @@ import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { conditionText, type Filter } from "./filter.js";
 import { isObject, stringifyAt } from "./json.js";
 import { PATH_BYTES_MAX, TAILS_MAX } from "./limits.js";
-import { checkOptions, UNAPPLIED } from "./options.js";
+import { checkOptions } from "./options.js";
 import { revived, toStored, type Revive } from "./stored.js";
 import type { Changes, Doc, Fields, Item, Key, Patch } from "./types.js";
 import type { Preconditions, Projected, Ttl, Written } from "./types.js";
@@ -27,8 +27,6 @@ export class Op<R = unknown> {
     readonly options: Record<string, unknown>,
     /** @internal */
     readonly revive?: Revive,
-    /** @internal */
-    readonly unguarded?: Op,
   ) {}
 }
 
@@ -60,19 +58,20 @@ export function checkDocument<T>(document: T): T {
 }
 
 /**
- * The paths just past the end of the typed arrays in a patch, as far as a condition can name them. These arrays are
- * stored as objects, which a patch merges, so a shorter one would keep the old one's tail.
+ * The paths just past the end of the typed arrays in a patch. These arrays are stored as objects, which a patch merges, so
+ * a shorter one would keep the old one's tail. It refuses the arrays that a condition cannot guard.
  */
-export function tailsOf(patch: unknown, path = "", outer: unknown[] = []): string[] {
+export function tailsOf(patch: unknown, names: string[] = [], outer: unknown[] = []): string[] {
   if (!isObject(patch) || typeof patch.toJSON === "function" || outer.includes(patch)) return [];
+  const refuse = (what: string) => invalid(`a merge cannot take ${what}; use \`set\`, or an update with a function`, names.join(".") || "merge");
   if (isTypedArray(patch)) {
-    const tail = `${path}${patch.length}`;
-    return byteLength(tail) <= PATH_BYTES_MAX ? [tail] : [];
+    const tail = [...names, patch.length].join(".");
+    if (byteLength(tail) > PATH_BYTES_MAX || !names.every((name) => /^[^.\p{Cc}]+$/u.test(name))) throw refuse("a typed array under this name");
+    return [tail];
   }
-  return Object.entries(patch)
-    .filter(([name]) => /^[^.\p{Cc}]+$/u.test(name))
-    .flatMap(([name, value]) => tailsOf(value, `${path}${name}.`, [...outer, patch]))
-    .slice(0, TAILS_MAX);
+  const tails = Object.entries(patch).flatMap(([name, value]) => tailsOf(value, [...names, name], [...outer, patch]));
+  if (tails.length > TAILS_MAX) throw refuse(`over ${TAILS_MAX} typed arrays`);
+  return tails;
 }
 
 /** An update's body or an operation's options, whose `if` also requires that the document has none of these tails. */
@@ -135,7 +134,7 @@ export class Ops<T, R = AnyReferences> {
     const inBody = plain.options.if === undefined;
     const value = inBody ? guarded(body, tails) : body;
     const all = inBody ? plain.options : guarded(plain.options, tails);
-    return new Op<WriteResult<T, O>>(this.#collection, plain.key, "update", value, all, this.#revive, plain);
+    return new Op<WriteResult<T, O>>(this.#collection, plain.key, "update", value, all, this.#revive);
   }
 
   /** In a batch, a missing document gives `null`. In a transaction, that needs `ifExists`. */
@@ -150,7 +149,7 @@ export class Ops<T, R = AnyReferences> {
 
   #op<Result>(key: Key, action: Action, value: unknown, all: OpOptions<T> & Ttl = {}): Op<Result> {
     if (action === "get") checkOptions("op.get", all, ["fields", "expand", "if"]);
-    else checkOptions(`op.${action}`, all, ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"], UNAPPLIED);
+    else checkOptions(`op.${action}`, all, ["if", "ifMatch", "ifAbsent", "ifExists", "return", "ttlMs"]);
     const { ttlMs, ifAbsent, ...rest } = all;
     const options = {
       ...rest,

@@ -6,7 +6,6 @@ import { invalid } from "./error.js";
 import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import type { Filter } from "./filter.js";
 import type { ManyOptions } from "./many.js";
-import { checkOptions } from "./options.js";
 import type { Cursor, ListOptions, QueryOptions } from "./query.js";
 import type { Changes, DeleteAllOptions, Deletion, Doc, Fields, Item, KeyedOptions, Patch } from "./types.js";
 import type { Projected, ReadOptions, Ttl, WriteOptions, Written } from "./types.js";
@@ -59,7 +58,8 @@ export class Partition<T, R = AnyReferences> {
   }
 
   async deleteAll(options?: DeleteAllOptions): Promise<number> {
-    return this.#collection.deleteAll(this.id, this.#within(options));
+    const { partition, ...rest } = this.#within(options);
+    return this.#collection.deleteAll(partition, rest);
   }
 
   async updateMany(where: Filter<T>, changes: Omit<Changes<T>, "orCreate">, options?: Within<ManyOptions> & Ttl): Promise<number> {
@@ -97,7 +97,7 @@ export class Partition<T, R = AnyReferences> {
   #within<Options extends object>(options: Options | undefined): Options & { partition: string } {
     // Whoever passes a string to `deleteAll`, or names another id, does not mean all items of this one.
     if (typeof options === "string") throw invalid("a partition's options must be an object");
-    checkOptions("a partition", options, [], ["partition"]);
+    if (options && "partition" in options) throw invalid("a partition's methods take no option `partition`", "partition");
     return { ...(options as Options), partition: this.id };
   }
 }

@@ -4,15 +4,14 @@ import type { Core } from "./call.js";
 import { invalid } from "./error.js";
 import { filterText, orderText, type Filter, type OrderBy } from "./filter.js";
 import { parseExact, stringifyJson } from "./json.js";
-import { PAGE_SIZE_MAX } from "./limits.js";
+import { PAGE_SIZE_MAX, SEEN_KEYS_MAX } from "./limits.js";
 import { checkOptions, RANGE, READ } from "./options.js";
 import { fromStored } from "./stored.js";
 import { readCall, readHeaders, send } from "./transport.js";
 import type { Doc, Item, ReadOptions, StoredOption } from "./types.js";
-import { expect, itemsOf, queryString, segment, toDoc, toItem, warn, type WireItem } from "./wire.js";
+import { expect, itemsOf, queryString, segment, toDoc, toItem, warn, type KeyParts, type WireItem } from "./wire.js";
 
 const PAGE = [...READ, "partition", "limit", "pageSize", "pageToken"];
-export const SELECTORS = ["where", "filter", ...RANGE, "skip", "offset", "orderBy", "order", "reverse", "stored"];
 
 /** The deadline applies to each page. */
 export interface PageOptions extends ReadOptions {
@@ -81,23 +80,36 @@ export interface Page<I> {
 
 type Load<I> = (size: number | undefined, token: string | undefined, first: boolean) => Promise<Page<I>>;
 
-/** Results that are read page by page, when they are needed. Each use starts from the beginning. */
+/** An item's key, if a write can move the item to a later page. */
+type MovableKey = (item: KeyParts) => string | undefined;
+
+/** Results that are read page by page, when they are needed. Each use starts from the beginning, and yields no document twice. */
 export class Cursor<I> implements AsyncIterable<I> {
   readonly #load: Load<I>;
   readonly #options: PageOptions;
+  readonly #movableKey: MovableKey | undefined;
 
   /** @internal */
-  constructor(load: Load<I>, options: PageOptions) {
+  constructor(load: Load<I>, options: PageOptions, movableKey?: MovableKey) {
     const { limit = 0 } = options;
     if (!(Number.isInteger(limit) && limit >= 0)) throw invalid("limit must be a whole number");
     this.#load = load;
     this.#options = options;
+    this.#movableKey = movableKey;
   }
 
   async *pages(): AsyncGenerator<Page<I>, void> {
     const { limit, pageSize = limit && Math.min(limit, PAGE_SIZE_MAX) } = this.#options;
     let { pageToken: token } = this.#options;
+    const seen = new Set<string>();
+    const isNew = (item: I) => {
+      const key = this.#movableKey?.(item as KeyParts);
+      return key === undefined || seen.size < seen.add(key).size;
+    };
     for (let left = limit ?? Infinity, first = true; ; first = false) {
+      if (seen.size > SEEN_KEYS_MAX) {
+        throw invalid(`a query stops after ${SEEN_KEYS_MAX} documents, because it could repeat one; use \`scan\` without \`orderBy\`, or \`page()\``);
+      }
       // A page must have room for one item, and even a limit of 0 may want `totalSize`.
       const size = left === 0 ? 1 : pageSize && Math.min(pageSize, left);
       const page = await this.#load(size, token, first);
@@ -106,6 +118,7 @@ export class Cursor<I> implements AsyncIterable<I> {
         // It would continue after an item that the caller never got.
         delete page.nextPageToken;
       }
+      page.items = page.items.filter(isNew);
       left -= page.items.length;
       token = page.nextPageToken;
       yield page;
@@ -149,14 +162,12 @@ function toPage<I>(body: unknown, convert: (item: WireItem) => I, warned?: Set<s
   return page;
 }
 
-/** A `partition` that is present but undefined must not widen the call to the whole collection. */
 export function scope(collection: string, options: { partition?: string }): string {
-  if (!("partition" in options)) return `/v1/${collection}`;
-  return `/v1/${collection}/${segment(options.partition as string)}`;
+  return options.partition === undefined ? `/v1/${collection}` : `/v1/${collection}/${segment(options.partition)}`;
 }
 
 export function list<T>(core: Core, collection: string, options: ListOptions): Cursor<Item<T>> {
-  checkOptions("list", options, [...PAGE, ...RANGE, "reverse", "stored"], SELECTORS);
+  checkOptions("list", options, [...PAGE, ...RANGE, "reverse", "stored"]);
   const { start, end, reverse, stored } = options;
   const path = scope(collection, options) + ("partition" in options ? ":list" : "");
   const fixed = { keys: true, start, end, reverse: reverse || undefined, view: stored ? "stored" : undefined };
@@ -182,13 +193,7 @@ export function query<T, R>(
   headers?: Record<string, string>,
   warned?: Set<string>,
 ): Cursor<Doc<R>> {
-  checkOptions(
-    "query",
-    options,
-    [...PAGE, ...RANGE, "where", "orderBy", "fields", "expand", "skip", "totalSize", "scan", "explain", "strict"],
-    SELECTORS,
-    RANGE,
-  );
+  checkOptions("query", options, [...PAGE, ...RANGE, "where", "orderBy", "fields", "expand", "skip", "totalSize", "scan", "explain", "strict"]);
   const { where, start, end, orderBy, fields, expand, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
   const fixed = { filter: filterText(where), start, end, orderBy: orderText(orderBy), fields, expand, skip, scan, explain, strict };
@@ -199,5 +204,9 @@ export function query<T, R>(
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
       decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive), warned),
     });
-  return new Cursor(load, options);
+  // No write changes a key. A scan is in the order of the keys, and so is an unsorted collection that is ordered by `id`.
+  const isScan = !fixed.orderBy && (scan === true || !fixed.filter);
+  const byId = fixed.orderBy?.startsWith('"id" ');
+  const movableKey = ({ id, sort }: KeyParts) => (isScan || (byId && sort === undefined) ? undefined : JSON.stringify([id, sort]));
+  return new Cursor(load, options, movableKey);
 }

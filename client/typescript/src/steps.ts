@@ -3,7 +3,7 @@
 import type { Call, Core } from "./call.js";
 import { isBoroughError } from "./error.js";
 import { isObject } from "./json.js";
-import { checkOptions, GUARDS, KEYED, RANGE } from "./options.js";
+import { checkOptions, KEYED } from "./options.js";
 import { send, writeCall, type Reply, type Request } from "./transport.js";
 import type { DeleteAllOptions, Deletion } from "./types.js";
 import { expect, segment } from "./wire.js";
@@ -45,7 +45,7 @@ export async function inSteps(call: Call, path: string, id: string, first: Step,
 
 /** `scope` is a collection, or `partitions` for all of them. */
 export async function deleteAll(core: Core, scope: string, id: string, options?: DeleteAllOptions) {
-  checkOptions("deleteAll", options, [...KEYED, "erase"], [...GUARDS, ...RANGE, "limit"]);
+  checkOptions("deleteAll", options, [...KEYED, "erase"]);
   const path = `/v1/${scope}/${segment(id)}:deleteAll`;
   const body = options?.erase ? '{"erase":true}' : undefined;
   return (await inSteps(writeCall(core, `deleteAll ${scope}`, options), path, id, { body })).deleted;

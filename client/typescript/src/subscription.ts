@@ -55,13 +55,13 @@ export class Subscription<T> {
    * the pull in flight, and resolves. That pull takes about a second, or up to its deadline in an outage.
    */
   async run(handler: (job: Job<T>) => unknown, options: WorkerOptions<T> = {}): Promise<void> {
-    checkOptions("run", options, ["concurrency", "leaseMs", "signal", "onError"], ["where"]);
+    checkOptions("run", options, ["concurrency", "leaseMs", "signal", "onError"]);
     return runWorker(this, handler, options);
   }
 
   /** If the call is aborted, the events that it was about to return each lose an attempt. */
   async pull(options: PullOptions = {}): Promise<Delivery<T>[]> {
-    checkOptions("pull", options, [...CALL, "max", "leaseMs", "waitMs"], ["where"]);
+    checkOptions("pull", options, [...CALL, "max", "leaseMs", "waitMs"]);
     const { max, leaseMs, waitMs = 0, signal } = options;
     const body = { subscription: this.name, max, lease: duration(leaseMs), wait: duration(waitMs) };
     const { timeoutMs = this.#core.transport.timeoutMs + 2 * waitMs } = options;

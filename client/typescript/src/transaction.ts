@@ -6,7 +6,7 @@ import type { Collection } from "./collection.js";
 import { invalid, isBoroughError, isConflict, notFound, type BoroughError } from "./error.js";
 import { snapshot } from "./json.js";
 import { Op } from "./op.js";
-import { CALL, checkOptions, EXPIRY, GUARDS } from "./options.js";
+import { CALL, checkOptions } from "./options.js";
 import { fromStored } from "./stored.js";
 import { readCall } from "./transport.js";
 import type { CallOptions, Changes, Doc, Key, Patch, StoredOption, Ttl } from "./types.js";
@@ -21,20 +21,14 @@ interface Use {
   write?: Op;
 }
 
-/** The deadline, the key and the guards are the whole transaction's, so a method refuses all that it does not take. */
-function checkOnly(options: object | undefined, ...taken: string[]): void {
-  checkOptions("transaction", options, taken, Object.keys(options ?? {}));
-}
-
 function ttlOf(options?: Ttl): Ttl {
-  checkOnly(options, "ttlMs");
+  checkOptions("a transaction's write", options, ["ttlMs"]);
   return { ttlMs: options?.ttlMs };
 }
 
 /** A copy that later changes to the program's objects do not reach. */
 function withOptions(op: Op, more: object): Op {
-  const unguarded = op.unguarded && withOptions(op.unguarded, more);
-  return new Op(op.collection, op.key, op.action, snapshot(op.value), { ...op.options, ...more }, op.revive, unguarded);
+  return new Op(op.collection, op.key, op.action, snapshot(op.value), { ...op.options, ...more }, op.revive);
 }
 
 function toOp({ op: check, read, write }: Use): Op {
@@ -61,7 +55,7 @@ export class Transaction {
 
   /** The document or `null`. The transaction commits only if that is still so. */
   async get<T>(collection: Collection<T>, key: Key, options?: StoredOption): Promise<Doc<T> | null> {
-    checkOnly(options, "stored");
+    checkOptions("a transaction's get", options, ["stored"]);
     const use = this.#use(collection.op.check(key));
     const { key: parts, revive } = use.op;
     await (use.reading ??= collection.getText(this.#call, parts).then((read) => (use.read = read)));
@@ -82,7 +76,7 @@ export class Transaction {
 
   /** A missing document is no error. To delete only one version, `get` the document first. */
   delete<T>(collection: Collection<T>, key: Key, options?: Record<string, never>): void {
-    checkOnly(options);
+    checkOptions("a transaction's delete", options, []);
     this.#write(collection.op.delete(key));
   }
 
@@ -114,7 +108,7 @@ export class Transaction {
 
 /** Only a definite conflict starts over. After an unknown outcome, that could apply the writes twice. */
 export async function transaction<R>(core: Core, work: (tx: Transaction) => R | Promise<R>, options?: CallOptions) {
-  checkOptions("transaction", options, CALL, [...GUARDS, ...EXPIRY, "idempotencyKey"]);
+  checkOptions("transaction", options, CALL);
   const call = readCall(core, "transaction", options);
   const commit = (uses: Use[]) => transact(core, uses.map(toOp), { timeoutMs: Math.max(call.leftMs, 1), signal: call.signal });
   for (let conflict: BoroughError | undefined; ; ) {

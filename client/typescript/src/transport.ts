@@ -54,8 +54,6 @@ export interface Request<R> {
   method?: string;
   path: string;
   body?: string;
-  /** The body without the client's own guard of typed arrays. That is a condition, which needs the `read` right. */
-  unguarded?: string | undefined;
   headers?: Record<string, string>;
   /** Replaces the call's idempotency key. */
   key?: string;
@@ -187,10 +185,6 @@ export class Transport {
       refresh = status === 401 && typeof this.#token === "function" && !refreshed;
       refreshed ||= refresh;
       if (refresh) continue;
-      if (code === "forbidden" && request.unguarded) {
-        request = { ...request, body: request.unguarded, unguarded: undefined };
-        continue;
-      }
       const wrongServer = code === "not-borough" && (status < 400 || status === 404);
       if (wrongServer || isTlsFailure(last.cause)) wrongServers++;
       // The same bug would answer a write in the same way.

@@ -83,7 +83,7 @@ export interface Deletion {
 }
 
 export interface Preconditions {
-  /** Write only if the document has this ETag. With `"*"`, it must exist. `undefined` sets no condition. */
+  /** Write only if the document has this ETag. With `"*"`, it must exist. `undefined` is refused, except with `ifAbsent`. */
   ifMatch?: string | undefined;
   /** Write only if there is no such document. */
   ifAbsent?: boolean | undefined;

@@ -158,12 +158,7 @@ export class Watch<T> extends Source implements AsyncIterable<Change<T>> {
 
 /** `subject` is a collection, or `partitions/ID`. */
 export async function watch<T>(core: Core, subject: string, options: WatchOptions = {}) {
-  checkOptions(
-    "watch",
-    options,
-    [...CALL, "from", "token", "pageSize", "images", "slice", "onError"],
-    ["where", "filter", "partition", "pageToken"],
-  );
+  checkOptions("watch", options, [...CALL, "from", "token", "pageSize", "images", "slice", "onError"]);
   const { from, pageSize, images, slice, timeoutMs = core.transport.timeoutMs } = options;
   const fixed = { from, pageSize, images, slice: slice?.join("/") };
   const poll = (pageToken: string | undefined, signal: AbortSignal | undefined, waitMs = POLL_WAIT_MS) =>

@@ -44,12 +44,12 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   assert.throws(() => blind.data, { outcome: "applied" });
   const writing = new Borough({ url, timeoutMs, fetch, token: writer });
   const [target, bytes] = [writing.collection("users"), Uint8Array.of(7)];
-  await target.patch("1", { a: bytes });
-  await writing.batchWrite([target.op.patch("1", { b: bytes })]);
-  await writing.transact([target.op.update("1", { merge: { c: bytes } })]);
-  await fails(target.update("1", { merge: { d: bytes }, if: { n: 2 } }), "forbidden");
+  // The guard of a typed array is a condition, which needs the right to read.
+  await fails(target.patch("1", { a: bytes }), "forbidden");
+  await fails(writing.transact([target.op.update("1", { merge: { a: bytes } })]), "forbidden");
+  await target.update("1", { set: { a: bytes } });
   const patched = await cluster.client.collection("users").get("1");
-  assert.deepEqual(patched?.data, { id: "1", n: 2, a: { 0: 7 }, b: { 0: 7 }, c: { 0: 7 } });
+  assert.deepEqual(patched?.data, { id: "1", n: 2, a: { 0: 7 } });
 
   await cluster.apply(schema, { prefix: "t1-" });
   await cluster.client.collection("t1-docs").put("1", {});
@@ -66,18 +66,18 @@ test("nodeFetch trusts BOROUGH_CA besides the usual roots, unless it is given it
   const outcome = async (variables: object, options: object = {}) => {
     const program = `
       const [{ Borough }, { nodeFetch }] = [require("borough-client"), require("borough-client/node")];
-      new Borough({ fetch: nodeFetch(${JSON.stringify(options)}), timeoutMs: 30_000 })
-        .collection("users").get("1").then(() => "connected", ({ code }) => code).then(console.log);`;
+      const read = async () => new Borough({ fetch: nodeFetch(${JSON.stringify(options)}), timeoutMs: 30_000 }).collection("users").get("1");
+      read().then(() => "connected", ({ code }) => code).then(console.log);`;
     const env = { BOROUGH_ROUTER: cluster.url, BOROUGH_TOKEN: cluster.token, ...variables };
-    const { stdout, stderr } = await promisify(execFile)(process.execPath, ["-e", program], { env });
-    return stdout.trim() + (stderr.includes("BOROUGH_CA") ? ", warned" : "");
+    const { stdout } = await promisify(execFile)(process.execPath, ["-e", program], { env });
+    return stdout.trim();
   };
   const cases: [expected: string, variables: object, options?: object][] = [
     ["connected", { BOROUGH_CA: right }],
     ["connected", { BOROUGH_CA: right }, { maxSockets: 1 }],
     ["connected", { BOROUGH_CA: other, NODE_EXTRA_CA_CERTS: right }],
     ["connected", { BOROUGH_CA: other, SSL_CERT_FILE: right, NODE_OPTIONS: "--use-openssl-ca" }],
-    ["connected, warned", { BOROUGH_CA: `${other}.missing`, NODE_EXTRA_CA_CERTS: right }],
+    ["invalid-argument", { BOROUGH_CA: `${other}.missing`, NODE_EXTRA_CA_CERTS: right }],
     ["connection", { BOROUGH_CA: other }],
     ["connection", { BOROUGH_CA: right }, { ca: rootCertificates[0] }],
   ];

@@ -1,4 +1,4 @@
-/** A partition's calls reach one id, and a missing id never reaches all of them without a word. */
+/** A partition's calls reach one id, and a missing id never reaches all of them. */
 
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
@@ -14,16 +14,35 @@ async function fill(...ids: string[]): Promise<void> {
   await cluster.client.batchWrite(ids.flatMap((id) => [0, 1, 2].map((n) => posts.op.put([id, `${n}`], { n }))));
 }
 
-test("count takes a partition, and like size warns of a missing one", async (t) => {
+test("count takes a partition", async () => {
   await fill("counted", "uncounted");
   const counts = [undefined, { n: ne(1) }, { n: 7 }].map((where) => posts.count(where, { partition: "counted" }));
   assert.deepEqual(await Promise.all(counts), [3, 2, 0]);
   assert.equal(await posts.count(undefined, { partition: "nobody" }), 0);
   await fails(posts.count(undefined, { partition: "" }), "invalid-argument");
-  const warned = t.mock.method(console, "warn", () => undefined);
-  assert.equal(await posts.count(undefined, { partition: undefined }), await posts.count());
-  assert.deepEqual(await posts.size({ partition: undefined }).then(Object.keys), ["bytes"]);
-  assert.equal(warned.mock.callCount(), 2);
+});
+
+test("every call refuses a partition without a value", async () => {
+  await fill("kept");
+  const calls: ((options: object) => unknown)[] = [
+    (options) => posts.list(options),
+    (options) => posts.query(options),
+    (options) => posts.count(undefined, options),
+    (options) => posts.size(options),
+    (options) => posts.aggregate(options),
+    (options) => posts.watch(options),
+    (options) => posts.updateMany({ n: 1 }, { add: { n: 1 } }, options),
+    (options) => posts.deleteMany({ n: 1 }, options),
+    (options) => posts.partition("kept").deleteAll(options),
+  ];
+  for (const partition of [undefined, null]) {
+    for (const call of calls) await assert.rejects(async () => call({ partition }), { code: "invalid-argument", field: "partition" });
+    const id = partition as never;
+    await fails(posts.deleteAll(id), "invalid-argument");
+    await fails(cluster.client.deleteAll(id), "invalid-argument");
+    await fails(cluster.client.watchPartition(id), "invalid-argument");
+  }
+  assert.equal(await posts.partition("kept").count({ n: 1 }), 1);
 });
 
 test("a handle reaches only its id", async () => {
@@ -60,8 +79,7 @@ test("queries take a range of sort keys, and writes by filter refuse one", async
   assert.deepEqual(found.map(({ sort }) => sort), ["1", "2"]);
   const [total] = await ranged.aggregate({ select: { sum: { sum: "n" } }, end: "2" });
   assert.deepEqual([total?.values.sum, await ranged.count({ n: ne(2) }, { start: "1" })], [1, 1]);
-  const [range, context]: object[] = [{ start: "1" }, { stars: 5 }];
+  const range: object = { start: "1" };
   await fails(posts.count(undefined, range), "invalid-argument");
   await fails(ranged.deleteMany({}, range), "invalid-argument");
-  assert.equal((await ranged.query(context).toArray()).length, 3);
 });

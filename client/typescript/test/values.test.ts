@@ -329,8 +329,10 @@ test("a patch never mixes a typed array with a longer one", async () => {
   await fails(ifFirstIs(5, [7]), "precondition-failed");
   assert.equal(await storedText("docs/bytes"), '{"file":{"bytes":{"0":5,"1":6}}}');
 
-  const names = ["n".repeat(200), "a\nb", ...Array.from({ length: 70 }, (_, n) => `n${n}`)];
-  await docs.patch("bytes", Object.fromEntries(names.map((name) => [name, Uint8Array.of(1)])));
+  const arrays = (names: string[]) => Object.fromEntries(names.map((name) => [name, Uint8Array.of(1)]));
+  const many = Array.from({ length: 17 }, (_, n) => `n${n}`);
+  await docs.patch("bytes", arrays(many.slice(1)));
+  for (const names of [["n".repeat(200)], ["a\nb"], ["a.b"], many]) await fails(docs.patch("bytes", arrays(names)), "invalid-argument");
 });
 
 test("`revive` converts fields on every read, and an update keeps their stored form", async () => {
@@ -372,7 +374,7 @@ test("`revive` converts fields on every read, and an update keeps their stored f
   assert.throws(() => data.hash, /cannot revive the field hash/);
 });
 
-test("a misspelt option, a guard that cannot apply and an undefined bound are refused", async () => {
+test("an option that a call does not take, and an undefined bound, are refused", async () => {
   const [target, work] = [offline.collection("docs"), offline.subscription("work")];
   const guards = ["ifMach", "if_match", "IfMatch", "ifNotExists", "etag", "where", "atLeast"];
   const calls: [call: (options: object) => unknown, names: string[]][] = [
@@ -383,6 +385,8 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
     [(options) => target.update("a", { orCreate: options }), ["ttl", "documnet"]],
     [(options) => target.update("a", (old: Data) => old, options), [...guards, "if", "orCreat"]],
     [(options) => target.delete("a", options), guards],
+    [(options) => target.get("a", options), ["timeout", "maxStale", "where"]],
+    [(options) => target.deleteMany({ a: 1 }, options), ["dryRun", "tenant", "limit"]],
     [(options) => target.deleteAll("a", options), [...guards, "start"]],
     [(options) => target.op.put("a", {}, options), [...guards, "ttl", "retrun"]],
     [(options) => offline.batchWrite([target.op.put("a", {})], options), ["ifMatch", "ttlMs"]],
@@ -394,7 +398,7 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
     [(options) => target.watch(options), ["tokne", "where"]],
     [(options) => work.pull(options), ["lease", "where"]],
     [(options) => work.release([], options), ["delay"]],
-    [(options) => work.run(() => undefined, options), ["lease", "where"]],
+    [(options) => work.run(() => undefined, options), ["lease", "where", "concurency"]],
     [(options) => new Borough(options), ["urls", "ulr"]],
   ];
   for (const [call, names] of calls) {
@@ -402,52 +406,41 @@ test("a misspelt option, a guard that cannot apply and an undefined bound are re
       await assert.rejects(async () => call({ [name]: "1" }), { code: "invalid-argument", field: name });
     }
   }
+  await fails(target.put("a", {}, { overwrite: false } as object), "invalid-argument");
   const unbounded = { add: { n: -5 }, atLeast: { n: undefined } };
   assert.equal((await fails(target.update("a", unbounded), "invalid-argument")).field, "atLeast.n");
   assert.throws(() => target.op.update("a", { atMost: { n: undefined } }), { field: "atMost.n" });
 });
 
-test("strict options also refuse harmless misspellings", async (context) => {
-  const [target, work] = [offline.collection("docs"), offline.subscription("work")];
-  const calls: [call: (options: object) => unknown, name: string][] = [
-    [(options) => offline.transact([target.op.put("a", {})], options), "singal"],
-    [(options) => target.get("a", options), "maxStale"],
-    [(options) => target.get("a", options), "timeout"],
-    [(options) => work.run(() => undefined, options), "concurency"],
+test("an `ifMatch` without a value is refused, unless `ifAbsent` guards the write", async () => {
+  const target = offline.collection("docs");
+  const calls: ((options: object) => unknown)[] = [
+    (options) => target.put("a", {}, options),
+    (options) => target.patch("a", {}, options),
+    (options) => target.update("a", {}, options),
+    (options) => target.delete("a", options),
+    (options) => target.deleteInSteps("a", options),
+    (options) => target.op.put("a", {}, options),
+    (options) => target.op.check("a", options),
   ];
-  setStrictOptions(true);
-  context.after(() => {
-    setStrictOptions(false);
-  });
-  for (const [call, name] of calls) {
-    await assert.rejects(async () => call({ [name]: "1" }), { code: "invalid-argument", field: name });
+  for (const call of calls) {
+    for (const ifMatch of [undefined, null]) {
+      await assert.rejects(async () => call({ ifMatch, ifAbsent: false }), { code: "invalid-argument", field: "ifMatch" });
+    }
   }
+  const save = (old: { etag: string } | null) => docs.put("guarded", {}, { ifMatch: old?.etag, ifAbsent: !old });
+  await save(await save(null));
+  await fails(save(null), "precondition-failed");
 });
 
-test("one object of options serves many calls", async () => {
-  const shared = { timeoutMs: 30_000, maxStaleMs: 0, ifMatch: undefined, ifAbsent: false, etag: null, store: {} };
+test("an unknown option is ignored if it has no value, or without strict options", async (context) => {
+  const shared = { timeoutMs: 30_000, maxStaleMs: undefined, etag: null };
   await docs.put("shared", {}, shared);
-  const unconditional: object = { ifMatch: null };
-  await db.transact([docs.op.put("shared", {}, unconditional)]);
-  const expiring = { ...shared, ttlMs: 600_000 };
-  await db.batchWrite([docs.op.put("shared", {}, expiring)], expiring);
-  await docs.update("shared", { add: { n: 1 }, atLeast: undefined }, shared);
-  const search = { ...shared, scan: true, where: { id: "shared" } };
-  assert.equal((await docs.query(search).first())?.data.n, 1);
-  assert.equal((await docs.get("shared", search))?.data.n, 1);
-  assert.equal(await docs.delete("shared", shared), true);
-});
-
-test("a document or a request's context can be among the options", async () => {
-  const doc = await docs.put("spread", {}, { ttlMs: 600_000 });
-  const guarded = { ...doc, ifMatch: doc.etag };
-  await docs.put("spread", { n: 1 }, guarded);
-  await fails(docs.put("spread", {}, guarded), "precondition-failed");
-  const context = { timeoutMs: 30_000, timeout: 1, stores: {}, filters: ["a"], limits: {}, env: "test", tls: true };
-  await docs.put("spread", {}, context);
-  assert.ok((await docs.get("spread", context)) && (await docs.list(context).first()));
-  const filtered = { timeoutMs: 30_000, where: {} };
-  assert.ok(await docs.count(filtered.where, filtered));
-  const both = { url: cluster.url, urls: [cluster.url] };
-  assert.ok(new Borough(both));
+  setStrictOptions(false);
+  context.after(() => {
+    setStrictOptions(true);
+  });
+  const request = { timeoutMs: 30_000, user: "ada" };
+  assert.ok(await docs.get("shared", request));
+  await fails(docs.count(undefined, { partition: undefined }), "invalid-argument");
 });

@@ -84,11 +84,15 @@ function keyOf({ id = "", sort }: Call) {
   return sort === undefined ? id : ([id, sort] as const);
 }
 
+function guards({ if_match: ifMatch, if_absent: ifAbsent }: Call) {
+  return ifMatch === undefined ? { ifAbsent } : { ifMatch, ifAbsent };
+}
+
 function operations(client: borough.Borough, call: Call): Op[] {
   return call.writes.map((write) => {
     const { op } = client.collection(write.collection ?? call.collection ?? "");
     const id = keyOf({ id: call.id, ...write });
-    const options = { ifMatch: write.if_match, ifAbsent: write.if_absent };
+    const options = guards(write);
     if (write.op === "put") return op.put(id, write.document, options);
     if (write.op === "patch") return op.patch(id, write.merge ?? {}, options);
     if (write.op === "delete") return op.delete(id, options);
@@ -113,7 +117,7 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
   const key = keyOf(call);
   const maxStaleMs = call.max_stale_seconds && call.max_stale_seconds * 1000;
   const keyed = { timeoutMs, idempotencyKey: call.key };
-  const options = { ...keyed, ifMatch: call.if_match, ifAbsent: call.if_absent };
+  const options = { ...keyed, ...guards(call) };
   const documents = client.collection(call.collection ?? "unused");
   switch (call.op) {
     case "get":

@@ -212,8 +212,8 @@ export class BoroughSessionStore extends Base {
       stringifyJson(data);
       const session = JSON.stringify(data);
       const stored = { session, user: this.#userKeyOf(session), sid: this.#sidText(sid) };
-      // A request that began before `destroyByUser` must not bring its session back.
-      const mustExist = this.#userOf && this.#known.has(data) && (data as { id?: string }).id === sid;
+      // A request that began before a logout must not bring its session back.
+      const mustExist = this.#known.has(data) && (data as { id?: string }).id === sid;
       await this.#sessions.put(id, stored, { ttlMs, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
     });
     this.#known.add(data);
