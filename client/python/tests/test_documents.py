@@ -42,6 +42,15 @@ def test_create_reports_the_key(db: borough.Client, docs: Docs, id: str) -> None
     assert db.collection("items").create({"id": f"{id}/é", "sort": 7}).key == (f"{id}/é", "7")
 
 
+def test_none_as_an_etag_is_refused_unless_if_absent_guards_the_write(db: borough.Client, docs: Docs, id: str) -> None:
+    for target in (docs, docs.ops, db.collection("items").partition(id)):
+        for method in ("put", "patch", "add", "edit", "delete"):
+            arguments = [] if method in ("edit", "delete") else [{"n": 1}]
+            with pytest.raises(borough.InvalidRequest, match="omit it"):
+                getattr(target, method)(id, *arguments, if_match=None)
+    assert docs.put(id, {}, if_match=None, if_absent=True).created
+
+
 def test_errors_are_typed_and_can_be_pickled(db: borough.Client, docs: Docs, id: str) -> None:
     docs.put(id, {"email": id, "n": 1})
     with pytest.raises(borough.UniqueViolation) as taken:

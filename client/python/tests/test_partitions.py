@@ -1,4 +1,4 @@
-"""A partition's calls reach one id, and a missing id never reaches all of them without a word."""
+"""A partition's calls reach one id, and a missing id never reaches all of them."""
 
 from collections.abc import Callable
 
@@ -6,7 +6,6 @@ import pytest
 
 import borough
 from borough import Field
-from borough._codec import _log_once
 
 
 def test_count_takes_a_partition(db: borough.Client, id: str) -> None:
@@ -16,10 +15,7 @@ def test_count_takes_a_partition(db: borough.Client, id: str) -> None:
     assert items.count(partition=f"{id}-nobody") == 0
 
 
-@pytest.mark.filterwarnings("error")
-def test_an_explicit_none_is_logged_and_still_means_every_id(
-    db: borough.Client, id: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_every_call_refuses_none_as_the_partition(db: borough.Client, id: str) -> None:
     docs, where = db.collection("docs"), {"group": id}
     calls: dict[str, Callable[..., object]] = {
         "query": lambda **scope: len(docs.query(where, **scope).all()) == 2,
@@ -30,17 +26,15 @@ def test_an_explicit_none_is_logged_and_still_means_every_id(
         "update_many": lambda **scope: docs.update_many(where, set={"n": 1}, **scope) == 2,
         "delete_many": lambda **scope: docs.delete_many(where, **scope) == 2,
     }
-    _log_once.cache_clear()
+    db.batch_write(docs.ops.put(f"{id}-{n}", where) for n in range(2))
     for name, call in calls.items():
-        for scope in ({}, {"partition": None}):
-            db.batch_write(docs.ops.put(f"{id}-{n}", where) for n in range(2))
-            caplog.clear()
-            assert call(**scope), name
-            assert [f"{name} docs: `partition` is None" in message for message in caplog.messages] == [True] * len(
-                scope
-            )
-    with pytest.raises(borough.InvalidRequest, match="every document"):
-        docs.delete_many({}, partition=None)
+        with pytest.raises(borough.InvalidRequest, match="omit it") as refused:
+            call(partition=None)
+        assert refused.value.field == "partition"
+        assert call(), name
+    for positional in (docs.list, docs.size, docs.delete_all, db.delete_partition, db.watch_partition):
+        with pytest.raises(borough.InvalidRequest, match="None"):
+            positional(None)
 
 
 def test_a_handle_reaches_only_its_id(db: borough.Client, id: str) -> None:

@@ -101,10 +101,10 @@ class Offer(BaseModel):
     fees: list[Cents] = []
 
 
-def test_a_decimal_stays_a_number_and_is_removed_in_both_forms(
-    db: borough.Client, docs: Docs, id: str, caplog: pytest.LogCaptureFixture
+def test_with_strings_a_bare_decimal_stays_a_number_and_is_removed_in_both_forms(
+    connect: Connect, cluster: Cluster, docs: Docs, id: str
 ) -> None:
-    offers, price = db.collection("docs", Offer), Decimal("1.10")
+    offers, price = connect(cluster.url, decimals_as_numbers=False).collection("docs", Offer), Decimal("1.10")
     offers.put(id, Offer(prices=[price, Decimal(2)]))
     numbers = dict.fromkeys(["price", "shown", "ratio"], Decimal("1.5"))
     offers.edit(id, merge=numbers, append={"prices": [price]})
@@ -112,15 +112,11 @@ def test_a_decimal_stays_a_number_and_is_removed_in_both_forms(
     stored = docs.get_stored(id).data
     assert [stored[name] for name in [*numbers, "prices"]] == [3, 3, 3, ["2"]]
 
-    borough._codec._log_once.cache_clear()
     offers.edit(id, add_to_set={"ranks": [Rank.TOP], "fees": [price]})
-    assert not caplog.text
-    offers.edit(id, add_to_set={"prices": [price]})
-    assert "prices: `add_to_set`" in caplog.text
-    # Both forms of so many would be refused.
-    offers.edit(id, remove={"prices": [price] * 1000})
-    assert docs.get_stored(id).data["prices"] == ["2"]
-    assert "prices: `remove`" in caplog.text
+    with pytest.raises(borough.InvalidRequest, match="prices: `add_to_set`"):
+        offers.edit(id, add_to_set={"prices": [price]})
+    with pytest.raises(borough.InvalidRequest, match="prices: `remove`"):
+        offers.edit(id, remove={"prices": [price] * 501})
 
 
 def test_the_serializer_of_an_enum_or_a_decimal_applies(db: borough.Client, docs: Docs, id: str) -> None:
@@ -164,8 +160,8 @@ def test_each_field_is_stored_as_put_stores_it(db: borough.Client, docs: Docs, i
     assert (removed.votes, removed.notes) == ({}, {"by": str(ONE)})
 
 
-def test_nested_fields_and_elements(connect: Connect, cluster: Cluster, docs: Docs, id: str) -> None:
-    tickets, text = connect(cluster.url, decimals_as_numbers=True).collection("docs", Ticket), "2030-01-01T12:00:00Z"
+def test_nested_fields_and_elements(db: borough.Client, docs: Docs, id: str) -> None:
+    tickets, text = db.collection("docs", Ticket), "2030-01-01T12:00:00Z"
     docs.put(id, {"owner": {"name": "Ada"}, "watchers": [str(ONE)]})
     tickets.patch(id, {"owner": {"deputy": Owner(name="Bob"), "from": NOON}, "price": Decimal("1.5"), "other": 1})
     tickets.edit(

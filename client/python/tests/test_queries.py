@@ -18,6 +18,28 @@ def numbers(results: Iterable[Any]) -> list[int]:
     return [result.data["n"] for result in results]
 
 
+def test_an_iteration_remembers_a_bounded_number_of_keys(
+    db: borough.Client, docs: Docs, id: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    where, mine = {"group": id}, db.collection("items").partition(id)
+    db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n}) for n in range(4))
+    for found in docs.query(where, page_size=1):
+        docs.add(found.id, {"n": 10}, at_most={"n": 19})
+        mine.put(found.id, where)
+    for module in ("_sync", "_async"):
+        monkeypatch.setattr(f"borough.{module}.pages._SEEN_KEYS_MAX", 2)
+    for movable in (docs.query(where, page_size=1), mine.query(order_by="id", page_size=1)):
+        with pytest.raises(borough.InvalidRequest, match="stops after 2"):
+            movable.all()
+    for fixed in (
+        mine.list(page_size=1),
+        mine.query(page_size=1),
+        mine.query(where, scan=True, page_size=1),
+        docs.query(where, order_by=Field("id").desc(), page_size=1),
+    ):
+        assert len(fixed.all()) == 4
+
+
 def test_queries_filter_order_and_page(db: borough.Client, docs: Docs, id: str) -> None:
     db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "tags": [n % 3]}) for n in range(10))
     group, n = Field("group") == id, Field("n")

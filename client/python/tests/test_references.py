@@ -1,6 +1,5 @@
 """Loading the targets of references, and the errors and side effects of enforced ones."""
 
-import pickle
 from collections.abc import Callable
 from dataclasses import replace
 from unittest import mock
@@ -134,12 +133,6 @@ def test_the_cache_follows_cascades_and_keeps_no_expansion(connect: Connect, clu
     assert replies.get("a", max_stale=3600) is not None
     db.transact([db.collection("tickets").ops.delete((id, "1"))])
     assert replies.get("a", max_stale=3600) is None
-
-
-def test_a_document_that_an_older_release_has_pickled_has_no_expansions() -> None:
-    old: borough.Document[borough.Json] = borough.Document("a", None, {}, '"1"')
-    del vars(old)["expanded"]
-    assert pickle.loads(pickle.dumps(old)).expanded == {}
 
 
 def test_a_path_past_a_reference_is_named(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:

@@ -165,9 +165,9 @@ def test_values_keep_their_stored_form(db: borough.Client, docs: Docs, id: str) 
     noon = datetime(2026, 1, 1, 12, tzinfo=timezone(timedelta(hours=-5)))
     masked = Annotated[SecretStr, pydantic.PlainSerializer(lambda secret: secret.get_secret_value()[::-1])]
     cases = [
-        (model(Decimal), Decimal("19.90"), {"x": "19.90"}),
+        (model(Decimal), Decimal("19.90"), {"x": Decimal("19.90")}),
         (model(datetime), noon, {"x": "2026-01-01T12:00:00-05:00"}),
-        (model(Any), [noon.date(), b"a", Decimal(1), {1: (2,)}], {"x": ["2026-01-01", "a", "1", {"1": [2]}]}),
+        (model(Any), [noon.date(), b"a", Decimal(1), {1: (2,)}], {"x": ["2026-01-01", "a", 1, {"1": [2]}]}),
         (model(Annotated[datetime, pydantic.PlainSerializer(lambda x: f"{x:%d %b}")]), noon, {"x": "01 Jan"}),
         (
             model(Annotated[Dog, pydantic.PlainSerializer(lambda x: {"name": x.name})]),
@@ -253,7 +253,7 @@ def test_update_keeps_the_fields_that_it_does_not_change(db: borough.Client, doc
         (model(SecretStr), {"x": "key"}),
         (model(str, Field(exclude=True)), {"x": "hash"}),
         (model(Pet), {"x": {"name": "a", "unknown": None}, "unknown": [fine]}),
-        (model(list[Decimal]), {"x": [Decimal("19.90"), fine, "1", 2]}),
+        (model(list[Decimal]), {"x": [Decimal("19.90"), fine, 2]}),
         (model(Any), {"x": {"a": fine}}),
         (model(list[float]), {"x": [fine, 1], "n": 0}),
         (model(datetime), {"x": nanoseconds}),
@@ -290,8 +290,8 @@ def test_update_stores_a_change_where_the_model_reads_it(db: borough.Client, doc
     cases: list[tuple[Any, borough.Json, Any, borough.Json]] = [
         (model(SecretStr), {"x": "old"}, SecretStr("new"), {"x": "new"}),
         (model(Decimal), {"x": Decimal("19.90")}, Decimal("20.90"), {"x": Decimal("20.90")}),
-        (model(Decimal), {"x": 1}, fine, {"x": str(fine)}),
-        (model(Decimal), {"x": "1"}, Decimal(2), {"x": "2"}),
+        (model(Decimal), {"x": 1}, fine, {"x": fine}),
+        (model(Decimal), {"x": "1"}, Decimal(2), {"x": 2}),
         (model(Any), {"x": 1}, True, {"x": True}),
         (model(dict[str, int]), {"x": {"a": 1, "b": 2}}, {"b": 2}, {"x": {"b": 2}}),
         (model(dict[float, int]), {"x": {"1": 1, "2": 2}}, {2.0: 5, 3.0: 6}, {"x": {"2": 5, "3.0": 6}}),

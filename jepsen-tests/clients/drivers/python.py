@@ -123,7 +123,8 @@ async def run(client: Client, call: Call) -> Any:
         case "snapshot":
             return [found(document) for document in await done(client.snapshot(map(documents.ref, call["ids"])))]
         case "list":
-            listing = documents.list(key, reverse=call.get("descending", False), page_size=call.get("page_size"))
+            scope = documents if key is None else documents.partition(key)
+            listing = scope.list(reverse=call.get("descending", False), page_size=call.get("page_size"))
             return [item.data for item in await done(listing.all())]
         case "query":
             order = borough.Field(call["order_by"]).desc() if call.get("descending") else call.get("order_by")

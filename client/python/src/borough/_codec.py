@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import logging
-import warnings
 from collections.abc import Callable, Mapping
+from dataclasses import replace
+from decimal import Decimal
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast, get_origin
 
 from ._aggregates import Aggregation, Group
 from ._errors import DecodeError, InvalidRequest, Outcome
-from ._filters import OrderBy, Where, numeric_paths
-from ._json import Decimals, Form, Json, dumps, expect, is_json, is_plain
+from ._json import Form, Json, digits, dumps, expect, is_json, is_plain
 from ._paths import steps
 from ._wire import ELEMENTS_MAX
 
@@ -21,25 +20,25 @@ if TYPE_CHECKING:
     from ._models import Model, Patcher
 
 T = TypeVar("T")
-_REMEDY = "give the client `decimals_as_numbers=True`, and `update` the documents that have strings"
 
 
 class Codec(Generic[T]):
     """Converts between documents and `T`. Dictionaries pass unchanged, and pydantic handles all other types."""
 
-    # For results that release 0.4 has pickled.
-    _decimals: Decimals = "float"
-
-    def __init__(self, model: type[T] | None, decimals: Decimals = "float") -> None:
+    def __init__(self, model: type[T] | None, as_numbers: bool = True) -> None:
         origin = get_origin(model) or model
         # It keeps only the type, so that results can be pickled.
         self._type: Any = None if isinstance(origin, type) and issubclass(origin, dict) else model
-        self._decimals = decimals
+        self._as_numbers = as_numbers
         if self._type is not None:
             self._model()
 
+    @property
+    def has_model(self) -> bool:
+        return self._type is not None
+
     def _model(self) -> Model:
-        return _model(self._type, self._decimals)
+        return _model(self._type, self._as_numbers)
 
     def encode(self, value: T) -> bytes:
         return dumps(_object(value if self._type is None else self._model().write(value)))
@@ -51,13 +50,13 @@ class Codec(Generic[T]):
         """
         if self._type is None or is_plain(members):
             return members
-        return _patcher(self._type, self._decimals).write((), members, merges=merges, form="number")
+        return _patcher(self._type, self._as_numbers).write((), members, merges=merges, form="number")
 
     def at_paths(self, values: Mapping[str, Any] | None, form: Form = "number") -> Any:
         """The same for values, or lists of elements, by field path."""
         if self._type is None or not isinstance(values, Mapping) or is_plain(values):
             return values
-        write = _patcher(self._type, self._decimals).write
+        write = _patcher(self._type, self._as_numbers).write
         return {path: write(steps(str(path)), value, merges=False, form=form) for path, value in values.items()}
 
     def to_remove(self, elements: Mapping[str, Any] | None) -> Any:
@@ -67,8 +66,8 @@ class Codec(Generic[T]):
                 if isinstance(plain, (list, tuple)) and isinstance(as_put[path], list):
                     as_put[path] = [*as_put[path], *_other_forms(plain, as_put[path])]
                     if len(as_put[path]) > ELEMENTS_MAX:
-                        as_put[path] = self.at_paths(elements)[path]
-                        _log_once(f"{path}: `remove` matches both forms of only {ELEMENTS_MAX // 2} values; pass fewer")
+                        reason = f"`remove` matches both stored forms of only {ELEMENTS_MAX // 2} values; pass fewer"
+                        raise InvalidRequest(f"{path}: {reason}", field=path)
         return as_put
 
     def to_add_to_set(self, elements: Mapping[str, Any] | None) -> Any:
@@ -77,7 +76,7 @@ class Codec(Generic[T]):
             for path, as_put in self.at_paths(elements, "put").items():
                 if isinstance(as_put, list) and _other_forms(written[path], as_put):
                     reason = "`add_to_set` takes a Decimal for a number, which equals no string that `put` has stored"
-                    _log_once(f"{path}: {reason}; {_REMEDY}")
+                    raise InvalidRequest(f"{path}: {reason}; pass a string", field=path)
         return written
 
     def decode(self, document: Json, name: str, outcome: Outcome = "not-applied") -> T:
@@ -102,23 +101,17 @@ class Codec(Generic[T]):
 
         return value, encode
 
-    def warn_of_text(self, where: Where | None, order_by: OrderBy | None = None) -> None:
-        """Warns if a request takes a `Decimal` for a number, although the model writes a string."""
-        if self._type is not None and self._decimals != "number":
-            for path in filter(self._is_decimal, numeric_paths(where, order_by)):
-                _warn(f"{path}: the model stores a Decimal as a string, which does not compare as a number; {_REMEDY}")
+    def with_decimals(self, group: Group, select: Mapping[str, Aggregation]) -> Group:
+        """The group with a `Decimal` for each number that comes from such a field of the model."""
+        if self._type is None:
+            return group
 
-    def refuse_partial_sums(self, select: Mapping[str, Aggregation], groups: list[Group]) -> None:
-        for name, asked in select.items():
-            counts = [group.skipped[name] for group in groups if name in group.skipped]
-            if counts and self._is_decimal(path := asked.get("sum") or asked.get("avg", "")):
-                if count := sum(filter(None, counts)):
-                    reason = f"{name!r} skipped {count} of its values, because they are not stored as numbers"
-                    raise InvalidRequest(f"{path}: {reason}; {_REMEDY}", field=path)
-                _warn(f"{path}: {name!r} may have skipped strings, which nodes of release 0.4 do not report")
+        def exact(path: Any, value: Any) -> Any:
+            is_decimal = type(path) is str and isinstance(value, (int, float)) and self._model().is_decimal(steps(path))
+            return Decimal(digits(value)) if is_decimal and not isinstance(value, bool) else value
 
-    def _is_decimal(self, path: str) -> bool:
-        return self._type is not None and self._model().is_decimal(steps(path))
+        values = {name: exact(next(iter(select[name].values())), value) for name, value in group.values.items()}
+        return replace(group, group={path: exact(path, value) for path, value in group.group.items()}, values=values)
 
 
 def _other_forms(elements: Any, known: list[Any]) -> list[Any]:
@@ -135,23 +128,10 @@ def warn_of_mistakes(reply: Json) -> None:
         _log_once(expect(str, message))
 
 
-def warn_of_no_partition(operation: str) -> None:
-    remedy = "omit it if you mean that, or use collection.partition(id), which refuses None"
-    _log_once(f"{operation}: `partition` is None, so the call covers every id; {remedy}")
-
-
 @lru_cache(maxsize=256)
 def _log_once(message: str) -> None:
     """A right program can meet a guess, so it is no Python warning, which `-W error` would raise."""
     logging.getLogger("borough").warning("borough: %s", message)
-
-
-def _warn(message: str) -> None:
-    """Names the line of the program that called the client."""
-    frame, level = inspect.currentframe(), 1
-    while frame and frame.f_globals.get("__name__", "").startswith("borough."):
-        frame, level = frame.f_back, level + 1
-    warnings.warn(message, stacklevel=level)
 
 
 def misfits(error: DecodeError) -> str:
@@ -167,19 +147,19 @@ def _object(document: Any) -> Mapping[str, Any]:
 
 
 @lru_cache(maxsize=1024)
-def _model(kind: Any, decimals: Decimals) -> Model:
+def _model(kind: Any, as_numbers: bool) -> Model:
     try:
         from ._models import Model
     except ImportError as error:
         raise ImportError("models other than TypedDict need pydantic: install borough-client[pydantic]") from error
-    return Model(kind, decimals)
+    return Model(kind, as_numbers)
 
 
 @lru_cache(maxsize=1024)
-def _patcher(kind: Any, decimals: Decimals) -> Patcher:
+def _patcher(kind: Any, as_numbers: bool) -> Patcher:
     from ._models import Patcher
 
-    return Patcher(_model(kind, decimals))
+    return Patcher(_model(kind, as_numbers))
 
 
 PLAIN: Codec[Json] = Codec(None)

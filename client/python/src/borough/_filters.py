@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from types import EllipsisType
@@ -28,8 +28,6 @@ class Condition:
 
     _text: str
     _operator: str | None = None
-    _numeric: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    """The paths that it compares with a number."""
 
     def __and__(self, other: Condition) -> Condition:
         return self._join("AND", other)
@@ -38,7 +36,7 @@ class Condition:
         return self._join("OR", other)
 
     def __invert__(self) -> Condition:
-        return Condition(f"NOT ({self._text})", None, self._numeric)
+        return Condition(f"NOT ({self._text})")
 
     def __bool__(self) -> NoReturn:
         raise TypeError("combine conditions with &, | and ~; `and`, `or`, `not` and `a < b < c` would drop one")
@@ -50,7 +48,7 @@ class Condition:
         if not isinstance(other, Condition):
             raise TypeError("put each comparison in parentheses: (a == 1) & (b == 2)")
         parts = (part._text if part._operator in (None, operator) else f"({part._text})" for part in (self, other))
-        return Condition(f" {operator} ".join(parts), operator, tuple(dict.fromkeys(self._numeric + other._numeric)))
+        return Condition(f" {operator} ".join(parts), operator)
 
 
 @dataclass(frozen=True)
@@ -58,7 +56,6 @@ class Order:
     """A field in descending order, made with `Field.desc`, or `BEST_MATCH`."""
 
     _text: str
-    _path: str = field(default="", repr=False, compare=False)
 
 
 BEST_MATCH = Order("MATCH desc")
@@ -71,17 +68,15 @@ class Field:
     def __init__(self, path: str) -> None:
         if not isinstance(path, str):
             raise InvalidRequest(f"a field path must be a string, not {type(path).__name__}")
-        self._path, self._name = path, _literal(path)
+        self._name = _literal(path)
 
     def _compare(self, operator: str, value: Scalar) -> Condition:
-        return Condition(f"{self._name} {operator} {_literal(value)}", None, (self._path,) if _is_number(value) else ())
+        return Condition(f"{self._name} {operator} {_literal(value)}")
 
     def _among(self, operator: str, values: Iterable[Scalar]) -> Condition:
         if isinstance(values, (str, bytes)):
             raise InvalidRequest("expected a list of values, not one string")
-        values = list(values)
-        numeric = (self._path,) if any(map(_is_number, values)) else ()
-        return Condition(f"{self._name} {operator} ({', '.join(map(_literal, values))})", None, numeric)
+        return Condition(f"{self._name} {operator} ({', '.join(map(_literal, values))})")
 
     def __eq__(self, value: Scalar) -> Condition:  # type: ignore[override]
         return self._compare("=", value)
@@ -111,9 +106,7 @@ class Field:
 
     def contains(self, element: Scalar) -> Condition:
         """The field is an array with this element."""
-        # A path such as `.items[].price` names the elements itself.
-        numeric = (self._path, f"{self._path}[]") if _is_number(element) else ()
-        return Condition(f"{self._name}:{_literal(element)}", None, numeric)
+        return Condition(f"{self._name}:{_literal(element)}")
 
     def like(self, pattern: str) -> Condition:
         """The field is a string that matches SQL's pattern. For text from users, call one of the three tests below."""
@@ -146,7 +139,7 @@ class Field:
 
     def desc(self) -> Order:
         """For `order_by`: the highest value first."""
-        return Order(f"{self._name} desc", self._path)
+        return Order(f"{self._name} desc")
 
 
 Where = Condition | Mapping[str, Scalar]
@@ -206,18 +199,6 @@ def _literal(value: Scalar) -> str:
             'write other tests as in Field("age") > 18'
         )
     return dumps(value).decode()
-
-
-def _is_number(value: Scalar) -> bool:
-    return isinstance(value, (int, float, Decimal)) and not isinstance(value, bool)
-
-
-def numeric_paths(where: Where | None, order_by: OrderBy | None) -> list[str]:
-    """The paths whose results differ if their numbers are stored as strings."""
-    paths = [key._path for key in _keys(order_by)]
-    if isinstance(where, Condition):
-        return [*where._numeric, *paths]
-    return [name for name, value in (where or {}).items() if _is_number(value)] + paths
 
 
 def filter_text(where: Where | None) -> str | None:

@@ -15,8 +15,6 @@ from ._paths import Path, refusal
 
 T = TypeVar("T")
 Json = dict[str, Any]
-Decimals = Literal["float", "exact", "number"]
-"""A client reads fractions as floats, or exactly, or it also writes the `Decimal` of a model as a number."""
 Form = Literal["put", "number", "plain"]
 """A value of `TWO_FORMS` is written as by `put`, or so unless a `Decimal` would become text, or as plain JSON.
 
@@ -127,6 +125,16 @@ def encoded(**members: Any) -> dict[str, bytes]:
 def lossless(text: str) -> float | Decimal:
     """Reads a fraction as a float only if that is written with the same digits."""
     return number if repr(number := float(text)) == text else Decimal(text)
+
+
+def spelled(text: str) -> float:
+    """Reads a fraction as an `ExactFloat` if a float is written with other digits."""
+    return number if repr(number := float(text)) == text else ExactFloat(text)
+
+
+def digits(number: float | Decimal) -> str:
+    """The text that a number was read from."""
+    return number.text if isinstance(number, ExactFloat) else str(number)
 
 
 @lru_cache

@@ -12,7 +12,7 @@ from ._codec import PLAIN, Codec
 from ._errors import InvalidRequest
 from ._filters import Where, condition_text, filter_text
 from ._json import Json, encoded, join
-from ._wire import Expand, Key, Ttl
+from ._wire import OMITTED, Expand, Key, Ttl
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -103,7 +103,7 @@ class Ops(Generic[T]):
         value: T,
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         if_absent: bool = False,
         where: Where | None = None,
         if_exists: bool = False,
@@ -119,7 +119,7 @@ class Ops(Generic[T]):
         merge: Mapping[str, Any],
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         where: Where | None = None,
         if_exists: bool = False,
         returning: bool = False,
@@ -136,7 +136,7 @@ class Ops(Generic[T]):
         at_least: Numbers | None = None,
         at_most: Numbers | None = None,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         where: Where | None = None,
         if_exists: bool = False,
         returning: bool = False,
@@ -150,7 +150,7 @@ class Ops(Generic[T]):
         key: Key,
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         if_exists: bool = False,
         returning: bool = False,
         **changes: Unpack[Changes],
@@ -169,7 +169,6 @@ class Ops(Generic[T]):
             remove=self._codec.to_remove(changes.get("remove")),
             **{"if": filter_text(changes.get("where"))},
         )
-        self._codec.warn_of_text(changes.get("where"))
         create_ttl = wire.ttl_text(changes.get("create_ttl"))
         if changes.get("or_create") is not None:
             document = self._codec.members(dict(changes["or_create"]))
@@ -182,7 +181,7 @@ class Ops(Generic[T]):
         self,
         key: Key,
         *,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         where: Where | None = None,
         if_exists: bool = False,
         returning: bool = False,
@@ -194,7 +193,7 @@ class Ops(Generic[T]):
         self,
         key: Key,
         *,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         if_absent: bool = False,
         where: Where | None = None,
         if_exists: bool = False,
@@ -209,7 +208,7 @@ class Ops(Generic[T]):
         action: str,
         members: dict[str, bytes],
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         if_absent: bool = False,
         where: Where | None = None,
         if_exists: bool = False,
@@ -217,11 +216,10 @@ class Ops(Generic[T]):
     ) -> Op:
         options = {
             "ttl": wire.ttl_text(ttl),
-            "ifMatch": wire.precondition(if_match),
+            "ifMatch": wire.precondition(if_match, if_absent),
             "ifAbsent": bool(if_absent),
             "if": condition_text(where),
             "ifExists": bool(if_exists),
             "return": bool(returning),
         }
-        self._codec.warn_of_text(where)
         return Op(self._collection, *wire.split(key), action, members, options, self._codec)

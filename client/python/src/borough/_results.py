@@ -63,10 +63,6 @@ class Document(Item[T]):
             raise InvalidRequest(f"reference {reference!r} was not loaded; name it in `expand`")
         return self.expanded[reference]
 
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        # A document that release 0.5 has pickled lacks `expanded`.
-        vars(self).update({"expanded": {}, **state})
-
 
 @dataclass(frozen=True)
 class Written(_Keyed, Generic[T]):

@@ -6,7 +6,7 @@ import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta, timezone
-from typing import Literal
+from typing import Any, Literal
 from urllib.parse import quote, urlencode
 
 from ._errors import InvalidRequest
@@ -19,6 +19,9 @@ Ttl = Duration | Literal["none"]
 """`"none"` removes the expiry time, whatever the collection's default is."""
 Expand = Mapping[str, bool | Sequence[str]]
 """For the name of each reference to load: `True` for whole documents, or the field paths to return."""
+
+OMITTED: Any = object()
+"""The default of an argument that refuses `None`, which is often a tenant or an ETag that is missing."""
 
 ELEMENTS_MAX = 1000
 """In one list of an edit."""
@@ -113,8 +116,19 @@ def header_value(name: str, value: str) -> str:
     return value
 
 
-def precondition(if_match: str | None) -> str | None:
-    if if_match is not None and not (isinstance(if_match, str) and (if_match == "*" or _ETAG.fullmatch(if_match))):
+def partition(id: str) -> str | None:
+    if id is None:
+        raise InvalidRequest("`partition` is None; to reach every id, omit it", field="partition")
+    return None if id is OMITTED else id
+
+
+def precondition(if_match: str | None, if_absent: bool) -> str | None:
+    # A document that was not found has no ETag, and `if_absent` is then the guard.
+    if if_match is OMITTED or (if_match is None and if_absent):
+        return None
+    if if_match is None:
+        raise InvalidRequest("`if_match` is None; to write without a condition, omit it", field="if_match")
+    if not (isinstance(if_match, str) and (if_match == "*" or _ETAG.fullmatch(if_match))):
         raise InvalidRequest(f'`if_match` takes an ETag with its quotes, or "*", not {if_match!r:.80}')
     return if_match
 

@@ -15,7 +15,7 @@ from .._cache import Cache
 from .._call import Settings
 from .._codec import PLAIN, Codec
 from .._errors import InvalidRequest
-from .._json import Decimals, Json, parser
+from .._json import Json, parser
 from .._ops import Op, Ref
 from .._results import Document, Written, typed
 from .._routers import Ca, Routers
@@ -47,7 +47,7 @@ class AsyncClient:
         max_connections: int = 100,
         headers: Mapping[str, str] | None = None,
         decimals: bool = False,
-        decimals_as_numbers: bool = False,
+        decimals_as_numbers: bool | None = None,
         cache_bytes: int = 0,
         cache_entries: int = 10_000,
         follow_leader: bool = False,
@@ -61,8 +61,8 @@ class AsyncClient:
             timeout: The deadline of a call that sets none. It covers all attempts.
             max_connections: Calls beyond this number wait. Watches and workers do not count.
             headers: More headers for every request.
-            decimals: Read numbers with a fraction or an exponent as `Decimal` instead of `float`.
-            decimals_as_numbers: Store the `Decimal` of a model as a number instead of a string. It implies `decimals`.
+            decimals: In dictionaries, read numbers with a fraction or an exponent as `Decimal` instead of `float`.
+            decimals_as_numbers: `False` stores a model's `Decimal` as a string. `True` also sets `decimals`.
             cache_bytes: Keeps up to this many bytes of documents, for `get` with `max_stale`. Zero keeps none.
             cache_entries: Keeps no more than this many documents.
             follow_leader: Prefers the one of `routers` that runs inside the leader's node. Use it only with leader
@@ -88,7 +88,7 @@ class AsyncClient:
             Cache(cache_bytes, cache_entries) if cache_bytes else None,
         )
         self._sender = Sender(settings, Connections(transport, settings.routers.tls(ca), max_connections), token)
-        self._decimals: Decimals = "number" if decimals_as_numbers else "exact" if decimals else "float"
+        self._as_numbers = decimals_as_numbers is not False
 
     @overload
     def collection(self, name: str) -> AsyncCollection[Json]: ...
@@ -96,7 +96,7 @@ class AsyncClient:
     def collection(self, name: str, model: type[T]) -> AsyncCollection[T]: ...
     def collection(self, name: str, model: type[Any] | None = None) -> AsyncCollection[Any]:
         """A collection's documents: dictionaries, a `TypedDict`, or with pydantic, its models and dataclasses."""
-        return AsyncCollection(self._sender, wire.collection_name(name), Codec(model, self._decimals))
+        return AsyncCollection(self._sender, wire.collection_name(name), Codec(model, self._as_numbers))
 
     @overload
     def subscription(self, name: str) -> AsyncSubscription[Json]: ...
@@ -104,7 +104,8 @@ class AsyncClient:
     def subscription(self, name: str, model: type[T]) -> AsyncSubscription[T]: ...
     def subscription(self, name: str, model: type[Any] | None = None) -> AsyncSubscription[Any]:
         """A subscription's jobs, whose documents have this model."""
-        return AsyncSubscription(self._sender, name, Codec(model))
+        codec: Codec[Any] = Codec(model)
+        return AsyncSubscription(self._sender.reading([codec]), name, codec)
 
     def session(self, token: str | None = None) -> Self:
         """A client whose reads can go to any replica, and see at least what it has written or read.
@@ -127,7 +128,8 @@ class AsyncClient:
         if not (ops := list(ops)):
             return []
         deadline = self._sender.settings.deadline(timeout)
-        return await self._sender.write(requests.transact(ops), deadline, idempotency_key)
+        sender = self._sender.reading(op._codec for op in ops)
+        return await sender.write(requests.transact(ops), deadline, idempotency_key)
 
     async def transaction(
         self, function: Callable[[AsyncTransaction], Deferred[T]], *, timeout: Duration | None = None
@@ -142,7 +144,8 @@ class AsyncClient:
     async def snapshot(self, refs: Iterable[Ref], *, timeout: Duration | None = None) -> list[Document[Any] | None]:
         """Reads up to 1,000 documents at one moment."""
         refs = list(refs)
-        found = await self._sender.send(requests.snapshot(refs), timeout) if refs else []
+        sender = self._sender.reading(ref._codec for ref in refs)
+        found = await sender.send(requests.snapshot(refs), timeout) if refs else []
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
 
     async def batch_get(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
 from .._call import Reply, Request
@@ -12,12 +12,14 @@ from .._codec import PLAIN, Codec, warn_of_mistakes
 from .._errors import InvalidRequest
 from .._json import Json, encoded, expect, join
 from .._results import Document, Item, Page, read_document, typed
-from .._wire import Duration, query_string
+from .._wire import Duration, Key, query_string
 from .sender import Sender
 
 T = TypeVar("T")
 
 _PAGE_SIZE_MAX = 1000
+_SEEN_KEYS_MAX = 1_000_000
+"""The keys that one iteration of a query remembers."""
 
 
 @dataclass(frozen=True)
@@ -52,12 +54,19 @@ class Paging:
 
 
 class AsyncPages(ABC, Generic[T]):
-    """Results in pages. Iterate over it for all of them; each iteration starts from the beginning."""
+    """Results in pages. Iterate over it for all of them; each iteration starts from the beginning.
+
+    An iteration yields no document twice, even if a write moves it to a later page.
+    """
 
     _paging: Paging
 
     @abstractmethod
     async def _fetch(self, token: str | None, size: int | None) -> Page[T]: ...
+
+    def _movable_key(self, item: T) -> Key | None:
+        """The item's key, if a write can move it to a later page."""
+        return None
 
     async def page(self, token: str | None = None) -> Page[T]:
         """The first page, or the one after the page whose `next_page_token` this is."""
@@ -68,8 +77,23 @@ class AsyncPages(ABC, Generic[T]):
         return self._pages(token, self._paging.limit)
 
     async def _pages(self, token: str | None, left: int | None) -> AsyncIterator[Page[T]]:
+        seen: set[Key] = set()
+
+        def is_new(item: T) -> bool:
+            if (key := self._movable_key(item)) is None:
+                return True
+            is_known = key in seen
+            seen.add(key)
+            return not is_known
+
         while left != 0:
+            if len(seen) > _SEEN_KEYS_MAX:
+                raise InvalidRequest(
+                    f"a query stops after {_SEEN_KEYS_MAX} documents, because it could repeat one; "
+                    "use `scan` without `order_by`, or `page`"
+                )
             page = await self._fetch(token, self._paging.size(left))
+            page = replace(page, items=list(filter(is_new, page.items)))
             token, left = page.next_page_token, None if left is None else left - len(page.items)
             yield page
             if token is None:
@@ -125,6 +149,14 @@ class AsyncQuery(AsyncPages[Document[T]]):
         members = {name: value for name, value in self._members.items() if name not in ("skip", "expand")}
         page = await AsyncQuery(self._paging, members, PLAIN).select()._fetch(None, 1, totalSize=True)
         return expect(int, page.total_size)
+
+    def _movable_key(self, item: Document[T]) -> Key | None:
+        # No write changes a key. A scan is in the order of the keys, and so is an unsorted collection ordered by `id`.
+        if order := self._members.get("orderBy"):
+            is_fixed = item.sort is None and order.startswith(b'"\\"id\\"')
+        else:
+            is_fixed = "scan" in self._members or "filter" not in self._members
+        return None if is_fixed else item.key
 
     async def _fetch(self, token: str | None, size: int | None, **options: Any) -> Page[Document[T]]:
         body = join(self._members | encoded(pageToken=token, pageSize=size, **options))

@@ -65,9 +65,12 @@ class _Keyed(_Call, total=False):
     idempotency_key: str | None
 
 
-class _Write(_Keyed, total=False):
-    ttl: Ttl | None
+class _Guarded(_Keyed, total=False):
     if_match: str | None
+
+
+class _Write(_Guarded, total=False):
+    ttl: Ttl | None
 
 
 class _Edit(_Write, Changes, total=False):
@@ -132,11 +135,11 @@ class AsyncPartition(Generic[T]):
     ) -> Written[T]:
         return await self._collection.update((self._id, sort), change, default=default, ttl=ttl, **options)
 
-    async def delete(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> bool:
-        return await self._collection.delete((self._id, sort), if_match=if_match, **options)
+    async def delete(self, sort: str, **options: Unpack[_Guarded]) -> bool:
+        return await self._collection.delete((self._id, sort), **options)
 
-    async def delete_in_steps(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> Deletion:
-        return await self._collection.delete_in_steps((self._id, sort), if_match=if_match, **options)
+    async def delete_in_steps(self, sort: str, **options: Unpack[_Guarded]) -> Deletion:
+        return await self._collection.delete_in_steps((self._id, sort), **options)
 
     async def delete_all(self, *, erase: bool = False, **options: Unpack[_Keyed]) -> int:
         return await self._collection.delete_all(self._id, erase=erase, **options)

@@ -9,16 +9,14 @@ from __future__ import annotations
 import copy
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterator
-from decimal import Decimal
 from typing import Any
 
 from pydantic import BaseModel
 
 from .._json import Json, dumps
 from .._paths import MISSING, Path, refusal, value_at, with_value
-from .decimals import NUMBERS, Places, place, survives_float
 from .schema import Field
-from .writing import DecimalText, Object, Unordered, differences, objects
+from .writing import Object, Unordered, differences, objects
 
 UNMATCHED_KEYS = "the model's keys cannot be matched with the stored ones, so values would be lost; use `patch`"
 
@@ -99,15 +97,10 @@ _NOTHING = Old(MISSING, MISSING, {})
 
 
 class Merge:
-    """Makes the new document. It takes stored values at the places `allowed`, or with `None`, wherever it can.
+    """Makes the new document. It takes stored values at the places `allowed`, or with `None`, wherever it can."""
 
-    `numbers` are the places where a `Decimal` is stored as one, and `exact` says that the client reads all digits.
-    """
-
-    def __init__(
-        self, origins: dict[object, Old], new: Any, allowed: Collection[Path] | None, numbers: Places, exact: bool
-    ) -> None:
-        self._origins, self._allowed, self._numbers, self._exact = origins, allowed, numbers, exact
+    def __init__(self, origins: dict[object, Old], new: Any, allowed: Collection[Path] | None) -> None:
+        self._origins, self._allowed = origins, allowed
         self._survivors = {self._origin(part) for part in objects(new)}
         self.taken: list[Path] = []
         self.unread_entries: list[Path] = []
@@ -142,11 +135,6 @@ class Merge:
             return {name: self._value(None, member, (*path, name)) for name, member in new.items()}
         if isinstance(new, list):
             return self._array(old, new, path)
-        if isinstance(new, DecimalText):
-            # Sums, `add` and number indexes need a number. One that a float would round is safe only as a string.
-            was_number = place(path) in self._numbers if old.stored is MISSING else type(old.stored) in NUMBERS
-            if was_number and (self._exact or survives_float(Decimal(new))) and self._takes(path):
-                return Decimal(new)
         return new
 
     def object(self, old: Old, new: Json, path: Path) -> Json:

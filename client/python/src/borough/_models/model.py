@@ -10,9 +10,9 @@ from typing import Any
 from pydantic import TypeAdapter
 
 from .._errors import InvalidRequest
-from .._json import Decimals, Json, dumps
+from .._json import Json, dumps
 from .._paths import MISSING, Path, refusal, value_at
-from .decimals import Places, leaves, place, remember, remembered, stored_numbers, survives_float, with_numbers
+from .decimals import leaves, survives_float, with_numbers
 from .iterators import Recording
 from .merging import UNMATCHED_KEYS, Merge, Old
 from .reading import prepared
@@ -21,8 +21,8 @@ from .writing import DecimalText, Object, Place, Writer, differences, parts
 
 
 class Model:
-    def __init__(self, kind: Any, decimals: Decimals) -> None:
-        self._kind, self._adapter, self._decimals = kind, TypeAdapter(kind), decimals
+    def __init__(self, kind: Any, as_numbers: bool) -> None:
+        self._kind, self._adapter, self._as_numbers = kind, TypeAdapter(kind), as_numbers
         generic = getattr(kind, "__pydantic_generic_metadata__", None)
         self._class: type = (generic["origin"] or kind) if generic else object
         self._config: Json = {}
@@ -45,8 +45,7 @@ class Model:
 
     def read(self, document: Json) -> Any:
         """Raises `ValueError` if it does not fit."""
-        remember(value := self._validate(document), stored_numbers(self._schema, document))
-        return value
+        return self._validate(document)
 
     def _validate(self, document: Json) -> Any:
         if self._schema.needs_preparing:
@@ -59,30 +58,27 @@ class Model:
     def write(self, value: Any) -> Any:
         document, writer = self._dump(value, strict=True)
         self._settle_doubts(document, writer)
-        return self._with_numbers(_without_empty_id(document), remembered(value))
+        return self._with_numbers(_without_empty_id(document))
 
-    def _with_numbers(self, document: Any, places: Places) -> Any:
-        """Makes a number of each `Decimal` at these places, or with the client's option, of all but a key."""
-        everywhere = self._decimals == "number"
-        if not places and not everywhere:
+    def _with_numbers(self, document: Any) -> Any:
+        """Makes a number of each `Decimal` but a key."""
+        if not self._as_numbers:
             return document
         numbers = {
             path: Decimal(leaf)
             for path, leaf in leaves(document)
-            if isinstance(leaf, DecimalText)
-            and (place(path) in places or (everywhere and path not in (("id",), ("sort",))))
+            if isinstance(leaf, DecimalText) and path not in (("id",), ("sort",))
         }
         rounded = [path for path, number in numbers.items() if not survives_float(number)]
-        if rounded and self._decimals != "float":
+        if rounded:
             # Pydantic still goes through a float for a union, `Any` and a validator's input.
             reread = self._try_reread(with_numbers(document, numbers))
             kept = {Decimal(leaf) for _, leaf in leaves(reread) if isinstance(leaf, DecimalText)}
             rounded = [path for path in rounded if reread is not MISSING and numbers[path] not in kept]
-        for path in rounded:
-            if everywhere:
-                raise refusal(path, "it would read back with fewer digits; round it, or give it a plain Decimal field")
-            del numbers[path]
-        return with_numbers(document, numbers)
+        if rounded:
+            reason = "it would read back with fewer digits; round it, or give it a plain Decimal field"
+            raise refusal(rounded[0], reason)
+        return with_numbers(document, numbers) if numbers else document
 
     def _settle_doubts(self, document: Json, writer: Writer) -> None:
         if writer.doubts or writer.omissions or writer.converted_keys or self._schema.is_ambiguous:
@@ -116,7 +112,7 @@ class Model:
 
     def _merging(self, stored: Json, dumped: Any) -> Callable[[Any], Any]:
         origins: dict[object, Old] = {}
-        old, numbers = Old(dumped, stored, origins), stored_numbers(self._schema, stored)
+        old = Old(dumped, stored, origins)
 
         def revise(changed: Any) -> Any:
             new, writer = self._dump(changed, strict=True)
@@ -124,7 +120,7 @@ class Model:
                 return new
 
             def merge(allowed: set[Path] | None) -> tuple[Json, Merge]:
-                merger = Merge(origins, new, allowed, numbers, self._decimals != "float")
+                merger = Merge(origins, new, allowed)
                 document = merger.object(old, new, ())
                 return document if stored.get("id", "") is None else _without_empty_id(document), merger
 
@@ -133,7 +129,7 @@ class Model:
                 self._settle_doubts(new, writer)
             else:
                 self._refuse_losses(new, reread, writer)
-            return self._with_numbers(document, frozenset())
+            return self._with_numbers(document)
 
         return revise
 

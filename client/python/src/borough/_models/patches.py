@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, cast
 from pydantic_core import SchemaSerializer, SchemaValidator, to_jsonable_python
 
 from .._errors import InvalidRequest
-from .._json import TWO_FORMS, Decimals, Form, Json, dumps, is_json, is_plain
+from .._json import TWO_FORMS, Form, Json, dumps, is_json, is_plain
 from .._paths import MISSING, Path, refusal, steps, value_at
 from .decimals import leaves
 from .model import Model
@@ -31,7 +31,7 @@ class Slot(NamedTuple):
 
 class Patcher:
     def __init__(self, model: Model) -> None:
-        self._schema, self._decimals = model._schema, model._decimals
+        self._schema, self._as_numbers = model._schema, model._as_numbers
         self._parts: dict[tuple[int, str], Part] = {}
 
     def write(self, path: Path, value: Any, *, merges: bool, form: Form) -> Any:
@@ -60,7 +60,7 @@ class Patcher:
             # The model's own serializer, or a union of models, needs a whole document.
             return value
         if (key := (id(slot.node), slot.name)) not in self._parts:
-            self._parts[key] = Part(self._schema, slot, self._decimals)
+            self._parts[key] = Part(self._schema, slot, self._as_numbers)
         part = self._parts[key]
         return part.choose_form(value, form) if is_json(value) else part.write_at(path, value, merges=merges)
 
@@ -93,13 +93,13 @@ class Patcher:
 class Part(Model):
     """A model whose only field is a slot of another, so that its value gets the checks of a whole document."""
 
-    def __init__(self, whole: Schema, slot: Slot, decimals: Decimals) -> None:
+    def __init__(self, whole: Schema, slot: Slot, as_numbers: bool) -> None:
         # The alias keeps a field named `id` or `sort` from passing for the key.
         field = {"schema": slot.node, "serialization_alias": _ALIAS, "validation_alias": _ALIAS}
         fields = {slot.name: {"type": "typed-dict-field", **field}}
         holder = {"type": "typed-dict", "fields": fields, "config": slot.config}
         self._root: Any = {"type": "definitions", "schema": holder, "definitions": whole.root.get("definitions", [])}
-        self._name, self._config, self._decimals, self._class = slot.name, slot.config, decimals, dict
+        self._name, self._config, self._as_numbers, self._class = slot.name, slot.config, as_numbers, dict
         self._serializer = SchemaSerializer(self._root, cast(Any, slot.config))
         self._validator = SchemaValidator(self._root, cast(Any, slot.config))
 

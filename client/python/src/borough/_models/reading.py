@@ -5,7 +5,7 @@ from __future__ import annotations
 from decimal import Decimal
 from typing import Any
 
-from .._json import ExactFloat, Json
+from .._json import Json, digits
 from .._paths import value_at, with_value
 from .schema import FIELD_LISTS, Node, Schema
 
@@ -13,13 +13,13 @@ from .schema import FIELD_LISTS, Node, Schema
 def prepared(schema: Schema, node: Node | None, value: Any) -> Any:
     """Returns a copy of a JSON value as `node` should read it."""
     is_container = isinstance(value, (dict, list))
-    if node is None or not (is_container or isinstance(value, (Decimal, ExactFloat))):
+    if node is None or not (is_container or isinstance(value, (Decimal, float))):
         return value
     kind = node["type"]
     if not is_container:
         if kind == "decimal":
             # Pydantic reads a number with a fraction as a float first.
-            return value.text if isinstance(value, ExactFloat) else str(value)
+            return digits(value)
         if kind in ("function-before", "function-wrap"):
             # The program's validator expects the number.
             return value

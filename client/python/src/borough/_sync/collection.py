@@ -6,6 +6,7 @@ from __future__ import annotations
 import copy
 import dataclasses
 from collections.abc import Callable, Iterable, Mapping
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Generic, Literal, TypeVar
 
 from .. import _errors as errors
@@ -13,12 +14,12 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._aggregates import Aggregation, Group
 from .._call import Reply, Request, backoff, in_time
-from .._codec import PLAIN, Codec, warn_of_mistakes, warn_of_no_partition
+from .._codec import PLAIN, Codec, warn_of_mistakes
 from .._filters import OrderBy, Where, condition_text, filter_text, order_text
 from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
 from .._results import Deletion, Document, Item, Size, Written, typed
-from .._wire import Duration, Expand, Key, Ttl
+from .._wire import OMITTED, Duration, Expand, Key, Ttl
 from .many import PAGE_SIZE, Many
 from .pages import Listing, Pages, Query, Paging
 from .partition import Partition
@@ -32,8 +33,6 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 T = TypeVar("T")
-OMITTED: Any = object()
-"""The default of `partition`. An explicit `None` means the same, but is often a tenant that is missing."""
 
 
 class Collection(Generic[T]):
@@ -44,8 +43,8 @@ class Collection(Generic[T]):
         max_stale: Lets any replica that is at most this stale serve the read, and for `get` the client's cache.
         expand: Also loads the targets of these references, into each document's `expanded`.
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
-        if_match: Writes only at this ETag, or with `"*"`, only if the document exists.
-        partition: Only the items of this id. `None` means every id, and logs a warning.
+        if_match: Writes only at this ETag, or with `"*"`, only if the document exists. `None` needs `if_absent`.
+        partition: Only the items of this id. Omit it for every id; `None` is refused.
         start, end: Only a partition's sort keys from `start` up to but excluding `end`.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
             `"none"` removes the expiry time.
@@ -55,7 +54,7 @@ class Collection(Generic[T]):
         self.name = name
         self.ops = Ops(name, codec)
         """Makes writes for the client's `transact` and `batch_write`."""
-        self._sender, self._codec = sender, codec
+        self._sender, self._codec = sender.reading([codec]), codec
 
     def partition(self, id: str) -> Partition[T]:
         """The items of one id in a sorted collection. A missing id raises `InvalidRequest`."""
@@ -67,7 +66,6 @@ class Collection(Generic[T]):
         """Names a document for the client's `batch_get`, with `fields` and `expand`, or `snapshot`, with `where`."""
         codec = self._codec if fields is None else PLAIN
         condition = condition_text(where)
-        self._codec.warn_of_text(where)
         return Ref(self.name, *wire.split(key), wire.names(fields), condition, codec, wire.expansions(expand))
 
     def get(
@@ -143,7 +141,7 @@ class Collection(Generic[T]):
         value: T,
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         if_absent: bool = False,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
@@ -158,7 +156,7 @@ class Collection(Generic[T]):
         merge: Mapping[str, Any],
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
@@ -173,7 +171,7 @@ class Collection(Generic[T]):
         at_least: Numbers | None = None,
         at_most: Numbers | None = None,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
@@ -186,7 +184,7 @@ class Collection(Generic[T]):
         key: Key,
         *,
         ttl: Ttl | None = None,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Changes],
@@ -202,7 +200,7 @@ class Collection(Generic[T]):
         self,
         key: Key,
         *,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> bool:
@@ -217,7 +215,7 @@ class Collection(Generic[T]):
         self,
         key: Key,
         *,
-        if_match: str | None = None,
+        if_match: str | None = OMITTED,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Deletion:
@@ -271,7 +269,7 @@ class Collection(Generic[T]):
     def _read_stored(self, key: Key, deadline: float, fraction: Callable[[str], Any]) -> Document[Json]:
         """Reads the latest version. `fraction` replaces `float`, so that numbers keep their digits if written back."""
         request = requests.get(self.name, key, "?view=stored", {"cache-control": "no-cache"})
-        if self._sender.settings.parse is parser(float):
+        if self._sender.settings.parse is not parser(Decimal):
             read = request.read
             request.read = lambda reply: read(dataclasses.replace(reply, parse=parser(fraction)))
         return self._sender.run(self._sender.call(request, deadline))
@@ -308,7 +306,7 @@ class Collection(Generic[T]):
         self,
         where: Where,
         *,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         scan: bool = False,
         strict: bool = False,
         ttl: Ttl | None = None,
@@ -322,14 +320,13 @@ class Collection(Generic[T]):
         """
         if unexpected := changes.keys() - Edits.__annotations__.keys():
             raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
-        partition = self._scope("update_many", partition)
         return self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, strict, timeout)
 
     def delete_many(
         self,
         where: Where,
         *,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         scan: bool = False,
         strict: bool | None = None,
         timeout: Duration | None = None,
@@ -339,21 +336,18 @@ class Collection(Generic[T]):
         Unless `strict=False`, it refuses a likely mistake that would delete more, such as `_id != "1"`. With
         `strict=True`, it also refuses a field that no document has, if documents match for lacking it.
         """
-        partition = self._scope("delete_many", partition)
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     def _write_many(
-        self, op: Op, where: Where, partition: str | None, scan: bool, strict: bool | None, timeout: Duration | None
+        self, op: Op, where: Where, partition: str, scan: bool, strict: bool | None, timeout: Duration | None
     ) -> int:
-        condition = filter_text(where)
-        if where is None or (condition is None and partition is None and not scan):
+        condition, id = filter_text(where), wire.partition(partition)
+        if where is None or (condition is None and id is None and not scan):
             message = "without a condition, every document would change; pass `{}` and `scan=True` to allow that"
             raise errors.InvalidRequest(message, count=0)
-        self._codec.warn_of_text(where)
         # A session would let a follower leave out recent documents.
         latest = Collection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
-        scope = OMITTED if partition is None else partition
-        query = latest.query(where, partition=scope, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
+        query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
         return Many(self._sender, op, condition, timeout).run(query.select(), strict=strict)
 
     def query(
@@ -362,7 +356,7 @@ class Collection(Generic[T]):
         *,
         order_by: OrderBy | None = None,
         expand: Expand | None = None,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         start: str | None = None,
         end: str | None = None,
         limit: int | None = None,
@@ -378,16 +372,16 @@ class Collection(Generic[T]):
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
         A likely mistake is logged, or raises `InvalidRequest` with `strict`.
         """
-        partition = self._scope("query", partition)
-        paging = Paging(self._sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
+        # `target` can read an expanded document with any model.
+        sender = self._sender.exact() if expand else self._sender
+        paging = Paging(sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
         members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
-        self._codec.warn_of_text(where, order_by)
         members |= encoded(start=start, end=end, expand=wire.expansions(expand))
         return Query(paging, members, self._codec)
 
     def list(
         self,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         *,
         start: str | None = None,
         end: str | None = None,
@@ -398,8 +392,7 @@ class Collection(Generic[T]):
         timeout: Duration | None = None,
     ) -> Pages[Item[T]]:
         """All documents, or the items of one id with sort keys from `start` up to but excluding `end`."""
-        partition = self._scope("list", partition)
-        path = self._path(partition) + ("" if partition is None else ":list")
+        path = self._path(partition) + ("" if partition is OMITTED else ":list")
         paging = Paging(self._sender, path, limit, page_size, wire.freshness(max_stale), timeout)
         return Listing(paging, {"start": start, "end": end, "reverse": "true" if reverse else None}, self._codec)
 
@@ -407,14 +400,14 @@ class Collection(Generic[T]):
         self,
         where: Where | None = None,
         *,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         start: str | None = None,
         end: str | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> int:
         """Counts exactly. Without a `partition`, `where` needs an index, as in `query`."""
-        if (partition := self._scope("count", partition)) is not None:
+        if partition is not OMITTED:
             select: dict[str, Aggregation] = {"n": {"count": True}}
             [group] = self.aggregate(
                 where, select=select, partition=partition, start=start, end=end, max_stale=max_stale, timeout=timeout
@@ -423,7 +416,6 @@ class Collection(Generic[T]):
         if start is not None or end is not None:
             raise errors.InvalidRequest("`start` and `end` need a `partition`")
         target = f"/v1/{self.name}:count" + wire.query_string(filter=filter_text(where))
-        self._codec.warn_of_text(where)
 
         def read(reply: Reply) -> int:
             body = reply.json()
@@ -440,7 +432,7 @@ class Collection(Generic[T]):
         *,
         group_by: Iterable[str] = (),
         select: Mapping[str, Aggregation] | None = None,
-        partition: str | None = OMITTED,
+        partition: str = OMITTED,
         start: str | None = None,
         end: str | None = None,
         scan: bool = False,
@@ -451,23 +443,18 @@ class Collection(Generic[T]):
         """Computes the values of `select` for each group of matches, in the groups' order. Without `group_by`, one.
 
         A path such as `.tags[]` in `group_by` counts a document once for each distinct element.
-        It needs an index as `query` does. Fractions are exact only if the client has `decimals=True`. A sum or
-        an average that skips values of a model's `Decimal` field raises `InvalidRequest`. For others, see `skipped`.
+        It needs an index as `query` does. Fractions are floats, except for a model's `Decimal` fields, or if the
+        client has `decimals=True`.
         """
-        partition = self._scope("aggregate", partition)
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
         members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
         members |= encoded(start=start, end=end)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = self._sender.send(request, timeout)
-        self._codec.refuse_partial_sums(select or {}, groups)
-        extremes = [path for asked in (select or {}).values() if (path := asked.get("min") or asked.get("max"))]
-        self._codec.warn_of_text(where, extremes)
-        return groups
+        return [self._codec.with_decimals(group, select or {}) for group in groups]
 
-    def size(self, partition: str | None = OMITTED, *, timeout: Duration | None = None) -> Size:
+    def size(self, partition: str = OMITTED, *, timeout: Duration | None = None) -> Size:
         """The stored bytes of the collection or of one id."""
-        partition = self._scope("size", partition)
 
         def read(reply: Reply) -> Size:
             size = reply.json()
@@ -495,15 +482,11 @@ class Collection(Generic[T]):
         """
         part = None if slice is None else f"{slice[0]}/{slice[1]}"
         parameters = {"from": start, "images": images, "slice": part, "pageSize": page_size}
-        return Watch(self._sender, self._path(None), parameters, token, self._codec)._start()
+        return Watch(self._sender, self._path(), parameters, token, self._codec)._start()
 
-    def _scope(self, method: str, partition: str | None) -> str | None:
-        if partition is None:
-            warn_of_no_partition(f"{method} {self.name}")
-        return None if partition is OMITTED else partition
-
-    def _path(self, partition: str | None) -> str:
-        return f"/v1/{self.name}" if partition is None else wire.partition_path(self.name, partition)
+    def _path(self, partition: str = OMITTED) -> str:
+        id = wire.partition(partition)
+        return f"/v1/{self.name}" if id is None else wire.partition_path(self.name, id)
 
 
 def _key_fields(document: Document[Json]) -> Json:

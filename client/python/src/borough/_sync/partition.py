@@ -66,9 +66,12 @@ class _Keyed(_Call, total=False):
     idempotency_key: str | None
 
 
-class _Write(_Keyed, total=False):
-    ttl: Ttl | None
+class _Guarded(_Keyed, total=False):
     if_match: str | None
+
+
+class _Write(_Guarded, total=False):
+    ttl: Ttl | None
 
 
 class _Edit(_Write, Changes, total=False):
@@ -133,11 +136,11 @@ class Partition(Generic[T]):
     ) -> Written[T]:
         return self._collection.update((self._id, sort), change, default=default, ttl=ttl, **options)
 
-    def delete(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> bool:
-        return self._collection.delete((self._id, sort), if_match=if_match, **options)
+    def delete(self, sort: str, **options: Unpack[_Guarded]) -> bool:
+        return self._collection.delete((self._id, sort), **options)
 
-    def delete_in_steps(self, sort: str, *, if_match: str | None = None, **options: Unpack[_Keyed]) -> Deletion:
-        return self._collection.delete_in_steps((self._id, sort), if_match=if_match, **options)
+    def delete_in_steps(self, sort: str, **options: Unpack[_Guarded]) -> Deletion:
+        return self._collection.delete_in_steps((self._id, sort), **options)
 
     def delete_all(self, *, erase: bool = False, **options: Unpack[_Keyed]) -> int:
         return self._collection.delete_all(self._id, erase=erase, **options)

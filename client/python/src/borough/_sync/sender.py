@@ -4,8 +4,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 from .. import _batch as batch
@@ -13,8 +13,9 @@ from .. import _errors as errors
 from .. import _requests as requests
 from .._cache import Cache, Entry, Name
 from .._call import Broken, Call, IdempotencyKey, Request, Settings
+from .._codec import Codec
 from .._errors import BoroughError
-from .._json import Json
+from .._json import Json, parser, spelled
 from .._ops import Op, Ref
 from .._results import Deletion, Document, Written, typed
 from .._session import Session
@@ -31,6 +32,16 @@ class Sender:
     connections: Connections
     token: Token | None = field(repr=False)
     session: Session | None = None
+
+    def exact(self) -> Sender:
+        """The same, but the floats in its responses keep their digits, for a model's `Decimal` fields."""
+        if self.settings.parse is not parser(float):
+            return self
+        return replace(self, settings=replace(self.settings, parse=parser(spelled)))
+
+    def reading(self, codecs: Iterable[Codec[Any]]) -> Sender:
+        """The sender for documents of these types."""
+        return self.exact() if any(codec.has_model for codec in codecs) else self
 
     def call(self, request: Request[R], deadline: float, key: IdempotencyKey | None = None) -> Call[R]:
         return Call(self.settings, self.session, request, deadline, key)
@@ -108,10 +119,11 @@ class Sender:
         self, refs: Sequence[Ref], max_stale: Duration | None, timeout: Duration | None
     ) -> list[Document[Any] | None]:
         deadline, found = self.settings.deadline(timeout), []
+        sender = self.exact() if any(ref._expand or ref._codec.has_model for ref in refs) else self
         for start in range(0, len(refs), BATCH_ITEMS_MAX):
             reads = batch.Reads(refs[start : start + BATCH_ITEMS_MAX], freshness(max_stale))
-            call = self.call(reads.request, deadline)
-            found += self.run(call)
+            call = sender.call(reads.request, deadline)
+            found += sender.run(call)
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
 
     def batch_write(

@@ -13,7 +13,7 @@ from .. import _requests as requests
 from .. import _wire as wire
 from .._cache import Name
 from .._call import backoff, in_time
-from .._codec import PLAIN
+from .._codec import PLAIN, Codec
 from .._json import Json
 from .._ops import Changes, Op, Ops
 from .._results import Document, typed
@@ -46,7 +46,7 @@ class Transaction:
         name = (collection.name, *wire.split(key))
         self._check_unwritten(name)
         if name not in self._reads:
-            self._reads.setdefault(name, self._read(name))
+            self._reads.setdefault(name, self._read(name, collection._codec))
         document = copy.deepcopy(self._reads[name])
         return None if document is None else typed(document, collection._codec)
 
@@ -64,17 +64,20 @@ class Transaction:
         self, collection: Collection[Any], key: Key, *, ttl: Ttl | None = None, **changes: Unpack[Changes]
     ) -> None:
         """Changes fields, counters and arrays."""
-        self._write(collection.ops.edit(key, ttl=ttl, if_match=None, if_exists=False, returning=False, **changes))
+        self._write(
+            collection.ops.edit(key, ttl=ttl, if_match=wire.OMITTED, if_exists=False, returning=False, **changes)
+        )
 
     def delete(self, collection: Collection[Any], key: Key) -> None:
         """Deletes a document, if there is one."""
         self._write(collection.ops.delete(key, if_exists=True))
 
-    def _read(self, name: Name) -> Document[Json] | None:
+    def _read(self, name: Name, codec: Codec[Any] = PLAIN) -> Document[Json] | None:
         collection, id, sort = name
         request = requests.get(collection, id if sort is None else (id, sort), "", {"cache-control": "no-cache"})
+        sender = self._sender.reading([codec])
         try:
-            return self._sender.run(self._sender.call(request, self._deadline))
+            return sender.run(sender.call(request, self._deadline))
         except errors.DocumentNotFound:
             return None
 
