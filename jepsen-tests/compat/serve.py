@@ -4,7 +4,7 @@
 #
 # It has the data directories of three machines, a backup with its key, an invitation that nobody has used, and one
 # that a machine has used before it was removed. The clocks were in 2020, and the CA and all certificates were renewed
-# with `--days 36500`, so they are valid until December 2119. Record a new release's cluster in the same way.
+# with `--days 36500`, so they are valid until December 2119. Record a new release's cluster in the same way, as 0.7's was.
 #
 # Release 0.6 renews certificates by itself, and a renewal keeps its start date. Only its CA and its invitations got
 # `--days 36500`. The other certificates were issued in 2020 for a year, and the cluster renewed them after its clocks

@@ -5,6 +5,9 @@
 #
 # Release 0.6 split a shard after most of its writes. On fjall that split was local, so those documents and their index
 # rows are in no log of the new shards.
+#
+# Release 0.7 stored definitions with defaults that have changed since: an index that folds only A to Z, a subscription
+# that drops events, and a reference that an orphan keeps unenforced. Its backup chain has outlived two restores.
 
 import json
 import subprocess
