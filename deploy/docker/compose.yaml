@@ -15,7 +15,7 @@ x-node: &node
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-  # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see docs/reference/compatibility.md.
+  # The image's own user. Volumes from releases 0.1 and 0.2 belong to root; see CHANGELOG.md.
   user: ${CONTAINER_USER:-65532}
   # Only this stack's containers and the host can connect.
   environment: {BOROUGH_INSECURE: "true"}

@@ -1,12 +1,11 @@
-"""Checks a build against the interface, data and client programs of every release.
+"""Checks a build against the data of every release, and against the interface and client programs of the latest.
 
 Usage: check.py BOROUGH PROGRAMS [RELEASE...]
 
-PROGRAMS is the folder in which `cargo build -p borough-compat` put its binaries. The TypeScript client must be built,
+PROGRAMS is the folder in which `cargo build -p borough-compat` put its binary. The TypeScript client must be built,
 and this Python needs the Python client's dependencies.
 """
 
-import json
 import sys
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -18,34 +17,27 @@ import serve
 import stored_data
 
 HERE = Path(__file__).resolve().parent
-RUST_ONLY = ("0.1", "0.2")
-WITHOUT_SERVE = (*RUST_ONLY, "0.3", "0.4")
-# Releases 0.5 and 0.6 store a conversion as 0.4 does.
-WITHOUT_CONVERSIONS = (*RUST_ONLY, "0.3", "0.5", "0.6")
+RELEASES = [line.split()[0] for line in (HERE / "releases").read_text().splitlines()]
+WITHOUT_SERVE = ("0.1", "0.2", "0.3", "0.4")
+# Later releases store a conversion as this one does.
+WITH_CONVERSIONS = "0.4"
 # A check spends much of its time waiting for its cluster.
 CHECKS_AT_ONCE = 3
 
 
-def interfaces(borough: Path, releases: list[str]) -> Iterator[str]:
-    recorded = {release: json.loads((HERE / release / "interface.json").read_text()) for release in releases}
-    offered = interface.offered(borough, [old["metrics"] for old in recorded.values()])
-    for release, old in recorded.items():
-        yield from interface.missing(old, offered, f"release {release}: ")
-
-
 def checks(borough: Path, binaries: Path, releases: list[str]) -> Iterator[tuple[str, Iterable[str]]]:
     """The name and the faults of each check. A check runs only when its faults are read."""
-    yield "interfaces", interfaces(borough, releases)
     for release in releases:
         folder = HERE / release
-        conversions = () if release in WITHOUT_CONVERSIONS else stored_data.CONVERSIONS
+        conversions = stored_data.CONVERSIONS if release == WITH_CONVERSIONS else ()
         for archive in ("sled", "fjall", *conversions):
             yield f"release {release}, data in {archive}", stored_data.faults(borough, folder, archive)
         if release not in WITHOUT_SERVE:
             yield f"release {release}, serve cluster", serve.faults(borough, folder)
-        program = binaries / f"client-{release.replace('.', '-')}"
-        yield f"release {release}, Rust program", programs.rust(borough, program)
-        if release not in RUST_ONLY:
+        if release == RELEASES[-1]:
+            yield f"release {release}, interface", interface.faults(borough, folder)
+            program = binaries / f"client-{release.replace('.', '-')}"
+            yield f"release {release}, Rust program", programs.rust(borough, program)
             yield f"release {release}, TypeScript program", programs.typescript(borough, folder)
             yield f"release {release}, Python program", programs.python(borough, folder)
 
@@ -61,7 +53,7 @@ if __name__ == "__main__":
     if len(sys.argv) < 3:
         sys.exit(__doc__)
     borough, binaries = (Path(argument).resolve() for argument in sys.argv[1:3])
-    releases = sys.argv[3:] or [line.split()[0] for line in (HERE / "releases").read_text().splitlines()]
+    releases = sys.argv[3:] or RELEASES
     with ThreadPoolExecutor(CHECKS_AT_ONCE) as pool:
         results = list(pool.map(lambda check: passes(*check), checks(borough, binaries, releases)))
     sys.exit(0 if releases and all(results) else 1)

@@ -44,6 +44,4 @@ def typescript(borough: Path, release: Path) -> Iterator[str]:
 
 def python(borough: Path, release: Path) -> Iterator[str]:
     source = CLIENTS / "python/src"
-    # Later programs have their release in their name, because mypy refuses two modules of one name.
-    [program] = release.glob("client*.py")
-    yield from run([sys.executable, "-B", program], release, BOROUGH_BIN=str(borough), PYTHONPATH=str(source))
+    yield from run([sys.executable, "-B", "client.py"], release, BOROUGH_BIN=str(borough), PYTHONPATH=str(source))

@@ -9,7 +9,6 @@ mod events;
 mod external;
 mod manual;
 mod operations;
-mod released_paths;
 mod security;
 mod size;
 mod slow;

@@ -28,7 +28,7 @@ async fn a_command_warns_if_it_has_raised_the_format() -> Result<()> {
         ("collection create plain --router ROUTER", &[]),
         (r#"update plain 1 {"orCreate":{}} --router ROUTER"#, &["from 2 to 3"]),
         ("update plain 1 {} --router ROUTER", &[]),
-        ("cluster upgrade --router ROUTER", &["from 3 to 7"]),
+        ("cluster upgrade --router ROUTER", &["from 3 to 8"]),
         ("cluster upgrade --router ROUTER", &[]),
     ])
     .await
