@@ -57,7 +57,7 @@ impl Cluster {
             },
             Command::Update(args) => &args.target,
             Command::DeleteAll(args) => &args.target,
-            Command::Import(args) => &args.target,
+            Command::Import(args) if !args.dry_run => &args.target,
             Command::Apply(args) if args.file.is_some() && !args.dry_run => &args.target,
             Command::Collection(CollectionCommand::Create(args)) => &args.target,
             Command::Index(IndexCommand::Create(args)) => &args.target,
