@@ -194,7 +194,7 @@ class ShardSteps(Steps):
 
         def write(documents_of_tenant: Collection) -> list[str]:
             lines = documents_of_tenant.lines(TENANT_DOCUMENTS, b'"tenant":"acme",')
-            cluster.run("import", "tenants", "-", "--format=ndjson", "--id=tenant", "--sort=id", lines=lines)
+            cluster.run("import", "tenants", "-", "--replace", "--id=tenant", "--sort=id", lines=lines)
             return cluster.run("export", "tenants").splitlines()
 
         shutil.rmtree(location, ignore_errors=True)

@@ -95,7 +95,8 @@ class Steps:
         """Writes small documents in turn during the block, to find stalls and lost writes."""
         cluster, stop, waits = self.cluster, threading.Event(), [0.0]
         written = {key(number): {"id": key(number), "time": 0.0} for number in range(PROBES)}
-        cluster.run("import", "probes", "-", lines=[json.dumps(probe).encode() + b"\n" for probe in written.values()])
+        lines = [json.dumps(probe).encode() + b"\n" for probe in written.values()]
+        cluster.run("import", "probes", "-", "--replace", lines=lines)
 
         def probe() -> None:
             while not stop.wait(0.02):
@@ -191,7 +192,7 @@ class Steps:
         kept = self.data.kept
         kept.overwritten.append(kept.count)
         with self.rate("MB/s", kept.size() / 1e6, HALF_THE_RATE):
-            self.put(kept, kept.count)
+            self.put(kept, kept.count, "--replace")
         self.report_disk()
 
     def expire(self) -> None:
@@ -202,7 +203,7 @@ class Steps:
         started = time.monotonic()
         self.put(expiring, expiring.count // 5, "--expires=expires", more=b'"expires":%d,' % (time.time() + 600))
         deadline = int(time.time() + (time.monotonic() - started) * 8 + 5)
-        self.put(expiring, expiring.count, "--expires=expires", more=b'"expires":%d,' % deadline)
+        self.put(expiring, expiring.count, "--replace", "--expires=expires", more=b'"expires":%d,' % deadline)
         cluster.wait("the documents are due", lambda: time.time() >= deadline - 0.5)
         due = cluster.stored_documents() - kept.count - self.data.dropped.count - PROBES
         if due < expiring.count:
@@ -233,7 +234,7 @@ class Steps:
         """Right after writes, so that there is a log to replay, and with a cold page cache."""
         cluster, kept, node = self.cluster, self.data.kept, self.cluster.nodes[0]
         kept.overwritten.append(kept.count // 20)
-        self.put(kept, kept.count // 20)
+        self.put(kept, kept.count // 20, "--replace")
         node.kill()
         memory.evict(node.directory, sync=True)
         started = time.monotonic()

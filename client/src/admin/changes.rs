@@ -13,6 +13,21 @@ use crate::request::encode;
 use crate::transport::rest::Outgoing;
 
 impl Admin {
+    /// Like [`Self::put_collection`], but can also set `changes`, the quotas and the rules in the same request.
+    ///
+    /// # Errors
+    /// As for [`Self::put_collection`].
+    pub async fn put_collection_with(
+        &self,
+        name: &str,
+        options: &CollectionPatch,
+    ) -> Result<CollectionDetails> {
+        let operation = format!("put collection {name}");
+        let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
+        let out = out.json(encode(&operation, options)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
     /// Changes the options that `patch` has, and keeps the others. Needs a router of release 0.3 or later.
     ///
     /// # Errors

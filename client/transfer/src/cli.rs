@@ -40,8 +40,8 @@ impl Target {
 /// Load JSON, CSV or a full export into the cluster
 ///
 /// The format, gzip compression and UTF-16 are detected from the content. A missing collection is created. Rows that
-/// cannot be imported are reported and skipped, and the exit code is 1. If several rows have the same key, the last one
-/// wins.
+/// cannot be imported are reported and skipped, and the exit code is 1. That includes a row whose key already belongs to
+/// a different document or row, unless you pass --replace or --if-absent.
 ///
 /// Progress is saved in FILE.borough-import, so the same command resumes an interrupted import.
 #[derive(Debug, Clone, Args)]
@@ -78,9 +78,15 @@ pub struct ImportArgs {
     /// Input format [default: detected]
     #[arg(long)]
     pub format: Option<Format>,
-    /// CSV column types (text, number, boolean, json), such as age:number,zip:text [default: from indexes, or inferred]
+    /// CSV column types (text, number, boolean, json), such as age:number,zip:text [default: from the collection, or inferred]
     #[arg(long, value_name = "NAME:TYPE", value_delimiter = ',', value_parser = column)]
     pub columns: Vec<(String, ColumnType)>,
+    /// Names of the columns of a CSV file that has no header, such as id,name,zip
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub column_names: Vec<String>,
+    /// The CSV file has a header, even if that looks like data. With --column-names, the header is skipped
+    #[arg(long)]
+    pub header: bool,
     /// CSV value that means null, such as '\N'
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     pub null: Option<String>,
@@ -90,17 +96,25 @@ pub struct ImportArgs {
     /// Treat quotes in a table as ordinary text, as in TSV from sqlite3
     #[arg(long)]
     pub no_quotes: bool,
-    /// Decode backslash escapes and read \N as null, as in PostgreSQL's COPY text format and in MySQL's output
-    #[arg(long)]
-    pub escapes: bool,
+    /// Decode backslash escapes and read \N as null, as in PostgreSQL's COPY text format and in MySQL's output.
+    /// --escapes=false keeps backslashes as text
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub escapes: Option<bool>,
+    /// Overwrite stored documents. If several rows have the same key, the last one wins
+    #[arg(long, conflicts_with = "if_absent")]
+    pub replace: bool,
     /// Keep existing documents and write only the missing ones
     #[arg(long)]
     pub if_absent: bool,
-    /// From a full export, write only the documents, into collections that exist and keep their options and definitions
-    #[arg(long, conflicts_with = "create")]
-    pub keep_options: bool,
+    /// From a full export, write only the documents, into collections that exist and keep their options and definitions.
+    /// --keep-options=false instead gives an existing collection the export's options
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub keep_options: Option<bool>,
+    /// From a full export, enforce references to other collections although the collection gets another name
+    #[arg(long, conflicts_with = "no_enforce_references")]
+    pub enforce_references: bool,
     /// From a full export, create references to other collections only for `expand`, so that they block no deletion
-    #[arg(long, conflicts_with_all = ["all", "keep_options"])]
+    #[arg(long, conflicts_with = "all")]
     pub no_enforce_references: bool,
     /// Compare the input with the stored documents and write nothing
     #[arg(long, conflicts_with_all = ["dry_run", "if_absent"])]
@@ -133,6 +147,15 @@ impl ImportArgs {
         (!self.all).then_some(&self.first)
     }
 
+    pub(crate) fn has_escapes(&self) -> bool {
+        self.escapes == Some(true)
+    }
+
+    /// Whether a full export's options and definitions are ignored.
+    pub(crate) fn only_documents(&self) -> bool {
+        self.keep_options == Some(true)
+    }
+
     pub fn file(&self) -> &Path {
         self.second.as_deref().unwrap_or(Path::new(&self.first))
     }
@@ -145,14 +168,16 @@ pub enum Format {
     Ndjson,
     /// An array of objects, or objects that span several lines
     Json,
-    /// A table with a header, separated by commas, semicolons, tabs or |
+    /// A table separated by commas, semicolons, tabs or |
     Csv,
-    /// A table with a header, separated by tabs
+    /// A table separated by tabs
     Tsv,
     /// One CSV column of JSON objects, as PostgreSQL's COPY writes it
     JsonCsv,
     /// Extended JSON from mongoexport
     Mongodb,
+    /// DynamoDB's JSON, with typed values such as `{"S":"text"}`
+    Dynamodb,
     /// The output of `borough export --full` or `--all`
     Full,
 }

@@ -23,7 +23,6 @@ use crate::cli::ImportArgs;
 use crate::export::one_line;
 use crate::stdio::{print_data, say};
 
-mod advice;
 pub(crate) mod collections;
 mod compare;
 mod deferred;
@@ -40,7 +39,7 @@ pub(crate) mod send;
 mod unique;
 
 use progress::Progress;
-use read::{Findings, Resemblance};
+use read::Findings;
 use report::Report;
 pub use rows::counted;
 use rows::{RowWindow, Status};
@@ -56,7 +55,7 @@ const PREVIEW: usize = 3;
 /// # Errors
 /// When rows were rejected or differ, the input is unreadable, the cluster fails, or the import is interrupted.
 pub async fn run(args: ImportArgs, stop: CancellationToken) -> Result<()> {
-    // Repeating a put is harmless, and a stored response for each document would outgrow the documents.
+    // Repeating a row is harmless, and a stored response for each document would outgrow the documents.
     let client = args.target.builder().deadline(REQUEST_DEADLINE).idempotency_keys(false).build()?;
     let tasks = TaskTracker::new();
     let start = async {
@@ -101,29 +100,18 @@ pub async fn run(args: ImportArgs, stop: CancellationToken) -> Result<()> {
 
 /// Acts on what the reader found, once all rows have their result.
 async fn conclude(client: &Client, args: &ImportArgs, findings: Findings, report: &Report<'_>) -> Result<()> {
-    let target = advice::Target::find(client, args, &findings, report.has_stored()).await;
-    advice::warnings(args, &findings, target).iter().for_each(|warning| report.note(warning));
     match findings.result {
+        Ok(()) if args.dry_run || args.only_documents() => Ok(()),
         Ok(()) => {
-            for (name, quotas) in findings.quotas.iter().filter(|_| !args.dry_run) {
-                if let Some(note) = collections::restore_quotas(client, args, name, *quotas).await? {
-                    report.note(&note);
-                }
-            }
-            for (name, rules) in findings.rules.iter().filter(|_| !args.dry_run) {
-                if let Some(note) = collections::restore_rules(client, args, name, rules).await? {
-                    report.note(&note);
-                }
+            for destination in &findings.collections {
+                collections::finish(&client.admin(), args, destination).await?;
             }
             // Created first, so that a build that needs an operator does not keep them out.
             let checks = references::restore(&client.admin(), args, &findings.references, report).await?;
-            indexes::restore(&client.admin(), args, &findings.indexes, report).await?;
+            indexes::restore(&client.admin(), args, &findings.collections, report).await?;
             references::wait(&client.admin(), checks, report).await
         }
-        Err(error) if findings.sorted_export == Resemblance::RepeatedId => {
-            Err(anyhow!("{error:#}. {}", advice::after_repeated_id(args, target)))
-        }
-        Err(error) if findings.full_export && !args.dry_run && !args.verify => {
+        Err(error) if report.has_stored() && !findings.collections.is_empty() && !args.only_documents() => {
             Err(anyhow!("{error:#}; the export's references, indexes, rules and quotas were not created"))
         }
         Err(error) => Err(error),

@@ -1,137 +1,160 @@
 //! Checks, creates and configures the collections that an import writes to.
+//!
+//! An existing collection keeps its options unless `--keep-options=false` asks for those of a full export. A new one gets
+//! its quotas and rules after the documents, which may exceed or predate them. Until then it has the rule
+//! [`UNFINISHED`], by which a repeated import tells it from a collection that somebody else has configured.
 
+use std::num::NonZeroU64;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_client::{Client, Error};
+use borough_client::{Admin, Client, Error};
+use borough_proto::http_api::{CollectionDetails, CollectionPatch};
+use serde_json::{Value, json};
 
-use super::report::Report;
 use super::rows::Destination;
 use super::send::STALL_MAX;
 use crate::cli::ImportArgs;
-use crate::export::format::{self, Quotas, Rules};
+use crate::export::format;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
+const UNFINISHED: &str = "unfinishedImport";
+const ALWAYS_TRUE: &str = "imported = null OR imported != null";
 
 /// Makes the collection ready for its rows.
-pub(super) async fn prepare(
-    client: &Client,
-    args: &ImportArgs,
-    destination: &Destination,
-    report: &Report<'_>,
-) -> Result<()> {
-    prepare_options(client, args, destination, report).await?.iter().for_each(|note| report.note(note));
-    prepare_changes(client, args, destination).await?.iter().for_each(|note| report.note(note));
-    Ok(())
-}
-
-/// Starts recording changes if the export did. An existing feed is left alone, because it may have consumers.
-async fn prepare_changes(
-    client: &Client,
-    args: &ImportArgs,
-    destination: &Destination,
-) -> Result<Option<String>> {
-    let (name, Some(wanted)) = (&destination.name, destination.changes) else { return Ok(None) };
-    let found = match client.admin().describe_collection(name).await {
-        // `prepare_options` has warned about this.
-        Err(Error::Forbidden(_)) => return Ok(None),
-        found => found?.and_then(|found| found.changes),
-    };
-    if found == Some(wanted) {
-        return Ok(None);
-    }
-    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(&wanted)?);
-    ensure!(!args.verify, "{name} has the changes option {old} but the export has {new}");
-    if found.is_some() {
-        return Ok(Some(format!("warning: {name} keeps its changes option {old}; the export has {new}")));
-    }
-    client.admin().set_changes(name, Some(wanted.images)).await?;
-    Ok(None)
-}
-
-/// Sets the export's quotas. That comes after the documents, which may exceed them. Existing quotas are left alone.
-pub async fn restore_quotas(
-    client: &Client,
-    args: &ImportArgs,
-    name: &str,
-    wanted: Quotas,
-) -> Result<Option<String>> {
-    let found = match client.admin().describe_collection(name).await {
-        // `prepare_options` has warned about this.
-        Err(Error::Forbidden(_)) => return Ok(None),
-        found => found?.as_ref().map(Quotas::of).unwrap_or_default(),
-    };
-    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(&wanted)?);
-    ensure!(!args.verify || found == wanted, "{name} has the quotas {old} but the export has {new}");
-    let mut result = found;
-    if found.max_bytes.is_none() && wanted.max_bytes.is_some() {
-        result = Quotas::of(&client.admin().set_max_bytes(name, wanted.max_bytes).await?);
-    }
-    if found.max_partition_bytes.is_none() && wanted.max_partition_bytes.is_some() {
-        result = Quotas::of(&client.admin().set_max_partition_bytes(name, wanted.max_partition_bytes).await?);
-    }
-    Ok((result != wanted).then(|| format!("warning: {name} keeps its quotas {old}; the export has {new}")))
-}
-
-/// Adds the export's rules, also after the documents, which may be older than they are. Existing rules are left alone.
-pub async fn restore_rules(
-    client: &Client,
-    args: &ImportArgs,
-    name: &str,
-    wanted: &Rules,
-) -> Result<Option<String>> {
-    let found = match client.admin().describe_collection(name).await {
-        // `prepare_options` has warned about this.
-        Err(Error::Forbidden(_)) => return Ok(None),
-        found => found?.map(|found| found.rules).unwrap_or_default(),
-    };
-    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(wanted)?);
-    ensure!(!args.verify || found == *wanted, "{name} has the rules {old} but the export has {new}");
-    let mut all = wanted.clone();
-    all.extend(found.clone());
-    if all != found {
-        client.admin().set_rules(name, &all).await?;
-    }
-    Ok((all != *wanted).then(|| format!("warning: {name} keeps its rules {old}; the export has {new}")))
-}
-
-async fn prepare_options(
-    client: &Client,
-    args: &ImportArgs,
-    destination: &Destination,
-    report: &Report<'_>,
-) -> Result<Option<String>> {
-    let Destination { name, options, restore, indexes, .. } = destination;
-    let found = match client.admin().collection(name).await {
+pub(super) async fn prepare(client: &Client, args: &ImportArgs, destination: &Destination) -> Result<()> {
+    let (admin, Destination { name, restore, .. }) = (client.admin(), destination);
+    let has_options = *restore && !args.only_documents();
+    let found = match admin.describe_collection(name).await {
         // The collection must exist, and the writes will show whether it has a sort key.
         Err(Error::Forbidden(_)) => {
             if let Err(Error::CollectionNotFound(_)) = client.raw(name).list().page_size(1).page().await {
                 bail!("no such collection: {name}; creating it needs a token with the `admin` right");
             }
-            return Ok((*restore && !args.keep_options).then(|| {
-                format!("warning: skipped the options of {name}: the token lacks the `admin` right")
-            }));
+            ensure!(
+                !has_options,
+                "the options and definitions of {name} need a token with the `admin` right; for the documents alone, \
+                 add --keep-options"
+            );
+            return Ok(());
         }
         found => found?,
     };
-    let Some(found) = found.as_ref().map(format::options) else {
-        let may_create = args.create || !(args.no_create || args.keep_options);
+    let Some(found) = found else {
+        let may_create = args.create || !(args.no_create || args.only_documents());
         ensure!(!args.verify && may_create, "no such collection: {name}");
-        client.admin().put_collection(name, options).await?;
-        return Ok(None);
+        return create(&admin, destination).await;
     };
+    check_sort_key(&found, destination)?;
+    if !has_options {
+        return Ok(());
+    }
+    check_indexes(&admin, destination).await?;
+    let differences = differences(&found, destination).join(", and ");
+    ensure!(!args.verify || differences.is_empty(), "{name} has {differences}");
+    if differences.is_empty() {
+        return Ok(());
+    }
+    let is_unfinished =
+        found.rules.contains_key(UNFINISHED) && format::options(&found.base) == destination.options;
+    if is_unfinished || args.keep_options == Some(false) {
+        let mut patch = first_options(destination);
+        // An existing feed may have consumers.
+        patch.changes = patch.changes.filter(|changes| *changes != found.changes);
+        admin.patch_collection(name, &patch).await?;
+    } else if !args.if_absent {
+        bail!(
+            "{name} has {differences}. To import only the documents, add --keep-options. To apply the export's options \
+             to the whole collection, add --keep-options=false"
+        );
+    }
+    Ok(())
+}
+
+async fn create(admin: &Admin, destination: &Destination) -> Result<()> {
+    let mut options = first_options(destination);
+    if has_last_options(destination) {
+        options.rules = Some(Some([(UNFINISHED.to_owned(), ALWAYS_TRUE.to_owned())].into()));
+    }
+    admin.put_collection_with(&destination.name, &options).await?;
+    Ok(())
+}
+
+/// The options that are set before the documents.
+fn first_options(Destination { options, changes, .. }: &Destination) -> CollectionPatch {
+    let mut patch = CollectionPatch::default();
+    patch.sort_key = Some(options.sort_key);
+    patch.default_ttl = Some(options.default_ttl.clone());
+    patch.require_preconditions = Some(options.require_preconditions);
+    patch.changes = changes.map(Some);
+    patch
+}
+
+fn has_last_options(destination: &Destination) -> bool {
+    !destination.quotas.is_empty() || !destination.rules.is_empty()
+}
+
+/// Sets a full export's quotas and rules, once all documents are written.
+pub(super) async fn finish(admin: &Admin, args: &ImportArgs, destination: &Destination) -> Result<()> {
+    let Destination { name, quotas, .. } = destination;
+    if args.verify || !has_last_options(destination) {
+        return Ok(());
+    }
+    let found =
+        admin.describe_collection(name).await?.with_context(|| format!("no such collection: {name}"))?;
+    let mut rules = found.rules.clone();
+    if rules.remove(UNFINISHED).is_none() && args.keep_options != Some(false) {
+        return Ok(());
+    }
+    let mut patch = CollectionPatch::default();
+    patch.max_bytes = quotas.max_bytes.map(NonZeroU64::new);
+    patch.max_partition_bytes = quotas.max_partition_bytes.map(NonZeroU64::new);
+    if !quotas.is_empty() {
+        admin.patch_collection(name, &patch).await?;
+    }
+    // Last, because this ends the mark.
+    rules.extend(destination.rules.clone());
+    if rules != found.rules {
+        admin.set_rules(name, &rules).await?;
+    }
+    Ok(())
+}
+
+/// Describes the options that the export would change. It never removes a feed, a quota or a rule.
+fn differences(found: &CollectionDetails, wanted: &Destination) -> Vec<String> {
+    let (base, Destination { options, quotas, .. }) = (&found.base, wanted);
+    let mut pairs: Vec<(String, Value, Value)> = Vec::new();
+    let mut add = |option: &str, old, new| pairs.push((option.to_owned(), old, new));
+    add("defaultTtl", json!(base.default_ttl), json!(options.default_ttl));
+    add("requirePreconditions", json!(base.require_preconditions), json!(options.require_preconditions));
+    add("changes", json!(found.changes), json!(wanted.changes.or(found.changes)));
+    add("maxBytes", json!(found.max_bytes), json!(quotas.max_bytes.or(found.max_bytes)));
+    let partition_bytes = quotas.max_partition_bytes.or(found.max_partition_bytes);
+    add("maxPartitionBytes", json!(found.max_partition_bytes), json!(partition_bytes));
+    for (rule, condition) in &wanted.rules {
+        add(&format!("rules.{rule}"), json!(found.rules.get(rule)), json!(condition));
+    }
+    let different = pairs.iter().filter(|(_, old, new)| old != new);
+    different.map(|(option, old, new)| format!("{option} = {old} where the export has {new}")).collect()
+}
+
+fn check_sort_key(found: &CollectionDetails, destination: &Destination) -> Result<()> {
+    let Destination { name, options, restore, .. } = destination;
     let remedy = "import into a new collection, or delete this one first";
-    match (found.sort_key, options.sort_key, restore) {
+    match (found.base.sort_key, options.sort_key, restore) {
         (true, false, false) => bail!("{name} has a sort key: name its field with --sort"),
         (false, true, false) => {
             bail!("{name} has no sort key, so it holds one document per id; to use --sort, {remedy}")
         }
         (true, false, true) => bail!("{name} has a sort key but the export has none: {remedy}"),
         (false, true, true) => bail!("{name} has no sort key but the export has one: {remedy}"),
-        (true, true, _) | (false, false, _) => {}
+        (true, true, _) | (false, false, _) => Ok(()),
     }
+}
+
+async fn check_indexes(admin: &Admin, Destination { name, indexes, .. }: &Destination) -> Result<()> {
     if !indexes.is_empty() {
-        for existing in client.admin().indexes(name).await? {
+        for existing in admin.indexes(name).await? {
             ensure!(
                 indexes.iter().all(|index| index.name != existing.name
                     || index.definition.is_same_as(&existing.definition())),
@@ -140,20 +163,7 @@ async fn prepare_options(
             );
         }
     }
-    if !restore || args.keep_options || found == *options {
-        return Ok(None);
-    }
-    let (old, new) = (serde_json::to_string(&found)?, serde_json::to_string(options)?);
-    ensure!(!args.verify, "{name} has the options {old} but the export has {new}");
-    if args.if_absent {
-        return Ok(Some(format!("warning: {name} keeps its options {old}; the export has {new}")));
-    }
-    // This always warns, because the export of one partition cannot be told from that of a whole collection.
-    report.note(&format!(
-        "warning: the export's options will apply to all documents of {name}; to import only documents, use --keep-options"
-    ));
-    client.admin().put_collection(name, options).await?;
-    Ok(Some(format!("changed the options of {name} from {old} to {new}")))
+    Ok(())
 }
 
 /// Whether the collection is missing or has no documents.

@@ -1,4 +1,4 @@
-//! `--verify`: compares a row with the stored document.
+//! Compares a row with the stored document.
 
 use std::collections::BTreeMap;
 

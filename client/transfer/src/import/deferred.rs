@@ -1,14 +1,14 @@
 //! Retries the rows of an import that a reference has refused, because their target may come later in the input.
 //!
-//! - Such a row **waits** in a temporary file, and only its key hash stays in memory. It is not finished, so a resumed
+//! - Such a row **waits** in a temporary file, and only its place stays in memory. It is not finished, so a resumed
 //!   import reads it again.
 //! - After the input, a **pass** sends all waiting rows again, in batches called **windows**. Rows that are refused
 //!   again go to a new file, for the next pass.
 //! - Once a pass has stored nothing, one more pass collects the refusals, which are then final.
-//! - The result for each key is that of writing its rows in input order. So at most one row waits for each key, and a
-//!   later row can **supersede** it.
+//! - With `--replace`, the last row of a key wins. So at most one row waits for each key, and a later row can
+//!   **supersede** it. Otherwise every row waits for its own result.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek as _};
 use std::iter::Peekable;
@@ -39,7 +39,8 @@ type Pass = Peekable<StreamDeserializer<'static, IoRead<BufReader<File>>, Row>>;
 #[derive(Default)]
 pub struct Deferred {
     destinations: Vec<Arc<Destination>>,
-    /// The row that waits for each key hash. The files can also have rows that were superseded.
+    replaces: bool,
+    /// The row that waits in each [slot](Self::slot). The files can also have rows that were superseded.
     waiting: HashMap<u64, Place>,
     /// The rows that this pass has yet to send.
     pass: Option<Pass>,
@@ -51,14 +52,22 @@ pub struct Deferred {
 }
 
 impl Deferred {
+    pub fn new(replaces: bool) -> Self {
+        Self { replaces, ..Self::default() }
+    }
+
+    /// Rows that can supersede each other share a slot.
+    fn slot(&self, document: &Document) -> u64 {
+        if self.replaces { document.key_hash } else { document.place.row }
+    }
+
     /// The waiting row, if any, that this row's result finishes. It must not overwrite this row later.
-    pub fn supersede(&mut self, document: &Document, status: &Status, if_absent: bool) -> Option<Place> {
-        let will_wait = matches!(status, Status::Dangling(_));
-        let replaces_earlier = status.is_stored() || (will_wait && !if_absent);
+    pub fn supersede(&mut self, document: &Document, status: &Status) -> Option<Place> {
+        let replaces_earlier = status.is_stored() || matches!(status, Status::Dangling(_));
         if !replaces_earlier || self.is_waiting(document) {
             return None;
         }
-        self.waiting.remove(&document.key_hash)
+        self.waiting.remove(&self.slot(document))
     }
 
     /// Takes the result of a row, after [`Self::supersede`]. Returns both, unless the row will be sent again.
@@ -69,15 +78,11 @@ impl Deferred {
         status: Status,
     ) -> Result<Option<(Document, Status)>> {
         if self.is_waiting(&document) {
-            self.waiting.remove(&document.key_hash);
+            self.waiting.remove(&self.slot(&document));
         }
         let can_wait = !self.is_last_pass && self.waiting.len() < WAITING_MAX;
         if !matches!(status, Status::Dangling(_)) || !can_wait {
             return Ok(Some((document, status)));
-        }
-        // With `--if-absent`, the first row of a key wins.
-        if self.waiting.contains_key(&document.key_hash) {
-            return Ok(Some((document, Status::Kept)));
         }
         self.defer(destination, document)?;
         Ok(None)
@@ -85,7 +90,7 @@ impl Deferred {
 
     /// Adds a row to the next pass.
     fn defer(&mut self, destination: &Arc<Destination>, document: Document) -> Result<()> {
-        let earlier = self.waiting.insert(document.key_hash, document.place);
+        let earlier = self.waiting.insert(self.slot(&document), document.place);
         assert!(earlier.is_none(), "two rows wait for one key: {earlier:?} and {:?}", document.place);
         let row = Row { destination: self.position_of(destination), document };
         let file = match self.next_pass.take() {
@@ -125,22 +130,25 @@ impl Deferred {
         Ok(())
     }
 
-    /// The next rows of this pass that share a destination. `None` at the end of the pass.
+    /// The next rows of this pass that share a destination, but no key. `None` at the end of the pass.
     fn read_window(&mut self) -> Result<Option<Batch>> {
         let mut current: Option<usize> = None;
         let mut documents = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut keys) = (0, HashSet::new());
         while documents.len() < WINDOW_ROWS_MAX && bytes < WINDOW_BYTES_MAX {
-            let has_same_destination = move |row: &serde_json::Result<Row>| match (row, current) {
-                (Ok(row), Some(current)) => row.destination == current,
+            let belongs = |row: &serde_json::Result<Row>| match (row, current) {
+                (Ok(row), Some(current)) => {
+                    row.destination == current && !keys.contains(&row.document.key_hash)
+                }
                 _ => true,
             };
-            let Some(row) = self.pass.as_mut().and_then(|pass| pass.next_if(has_same_destination)) else {
+            let Some(row) = self.pass.as_mut().and_then(|pass| pass.next_if(belongs)) else {
                 break;
             };
             let Row { destination, document } = row.context(FILE)?;
             if self.is_waiting(&document) {
                 current = Some(destination);
+                keys.insert(document.key_hash);
                 bytes += document.item.bytes();
                 documents.push(document);
             }
@@ -155,7 +163,7 @@ impl Deferred {
 
     /// Whether this very row waits, and not another with its key.
     fn is_waiting(&self, document: &Document) -> bool {
-        self.waiting.get(&document.key_hash).is_some_and(|place| place.row == document.place.row)
+        self.waiting.get(&self.slot(document)).is_some_and(|place| place.row == document.place.row)
     }
 }
 
@@ -177,8 +185,8 @@ mod tests {
     }
 
     /// Writes rows one by one, and refuses those whose `up` is not stored.
-    fn import(rows: &[String], if_absent: bool) -> Outcome {
-        let (mut deferred, mut outcome) = (Deferred::default(), Outcome::default());
+    fn import(rows: &[String], replaces: bool) -> Outcome {
+        let (mut deferred, mut outcome) = (Deferred::new(replaces), Outcome::default());
         let input = windows(rows.join("\n"), "").into_iter();
         let mut input = input.map(|window| (window.destination.unwrap(), window.documents));
         while let Some((destination, documents)) = input.next().or_else(|| deferred.next_window().unwrap()) {
@@ -187,12 +195,14 @@ mod tests {
                 let up = serde_json::from_str::<Value>(&text).unwrap().get("up").map(Value::to_string);
                 let status = if up.is_some_and(|up| !outcome.stored.contains_key(&up)) {
                     Status::Dangling(String::new())
+                } else if !replaces && outcome.stored.contains_key(&id) {
+                    Status::Conflict(String::new())
                 } else {
                     outcome.stored.insert(id, text);
                     Status::Created
                 };
                 outcome.writes += 1;
-                outcome.finished += usize::from(deferred.supersede(&document, &status, if_absent).is_some());
+                outcome.finished += usize::from(deferred.supersede(&document, &status).is_some());
                 if let Some((document, status)) = deferred.settle(&destination, document, status).unwrap() {
                     outcome.finished += 1;
                     outcome.rejected_lines.extend((!status.is_stored()).then_some(document.place.line));
@@ -230,10 +240,12 @@ mod tests {
     }
 
     #[test]
-    fn a_waiting_row_does_not_change_which_row_of_a_key_is_kept() {
-        assert_eq!(import(&[row(1, 0), root(1), root(0)], false).stored["1"], root(1));
+    fn a_waiting_row_is_replaced_only_on_request() {
+        let rows = [row(1, 0), root(1), root(0)];
+        assert_eq!(import(&rows, true).stored["1"], root(1));
+        assert_eq!(import(&rows, false).rejected_lines, [1]);
         let rows = [row(1, 0), row(1, 2), root(0), root(2)];
-        assert_eq!(import(&rows, false).stored["1"], rows[1]);
-        assert_eq!(import(&rows, true).stored["1"], rows[0]);
+        assert_eq!(import(&rows, true).stored["1"], rows[1]);
+        assert_eq!(import(&rows, false).rejected_lines, [2]);
     }
 }

@@ -1,12 +1,14 @@
 //! Restores or verifies the indexes of a full export. They are built after the documents, which is faster.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_client::{Admin, Error};
+use borough_client::Admin;
 use borough_proto::escape;
 
 use super::report::Report;
+use super::rows::Destination;
 use crate::cli::ImportArgs;
 use crate::export::format::NamedIndex;
 
@@ -17,12 +19,13 @@ const BLOCKED_MAX: Duration = Duration::from_secs(30);
 pub async fn restore(
     admin: &Admin,
     args: &ImportArgs,
-    indexes: &[(String, NamedIndex)],
+    collections: &[Arc<Destination>],
     report: &Report<'_>,
 ) -> Result<()> {
-    if args.dry_run {
-        return Ok(());
-    }
+    let indexes = collections
+        .iter()
+        .flat_map(|collection| collection.indexes.iter().map(move |index| (&collection.name, index)));
+    let indexes: Vec<_> = indexes.collect();
     let mut builds = Vec::new();
     for (collection, NamedIndex { name, definition }) in indexes {
         let title = format!("index {name} of {collection}");
@@ -31,10 +34,6 @@ pub async fn restore(
         } else {
             admin.put_index(collection, name, definition).await
         };
-        if let Err(Error::Forbidden(_)) = found {
-            report.note(&format!("warning: skipped {title}: the token lacks the `admin` right"));
-            continue;
-        }
         let index = found?;
         ensure!(
             index.definition().is_same_as(definition),

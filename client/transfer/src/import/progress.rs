@@ -121,7 +121,7 @@ fn fingerprint(args: &ImportArgs, cluster: &str) -> std::io::Result<String> {
         "{:?}",
         (
             (args.collection(), id, sort, rename_id, expires, format, columns, null, no_quotes, if_absent),
-            (&args.generate_ids, args.decimal, args.escapes)
+            (&args.generate_ids, args.decimal, args.escapes, args.replace, &args.column_names, args.header)
         )
     );
     let mut hasher = DefaultHasher::new();

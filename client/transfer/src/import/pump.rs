@@ -26,9 +26,6 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// How long requests in flight may take after an interruption. Later ones count as not sent.
 const GRACE: Duration = Duration::from_secs(3);
 
-const RACE_WARNING: &str = "warning: if rows share a unique value, the one that is kept may not be the first. \
-    To keep the first, use a token with the `admin` right, or `--batch 1 --concurrency 1`";
-
 /// Sends all windows.
 ///
 /// # Errors
@@ -60,12 +57,12 @@ async fn pump(
     let (mut queue, mut in_flight) = (Queue::default(), FuturesUnordered::new());
     // Once set, nothing new is sent, but requests in flight still count.
     let mut failure = None;
-    let (mut input_ended, mut warned_of_race) = (false, false);
-    let mut deferred = Deferred::default();
+    let mut input_ended = false;
+    let mut deferred = Deferred::new(args.replace);
     let mut save = tokio::time::interval(SAVE_EVERY);
     loop {
         if failure.is_none() {
-            failure = Box::pin(queue.refill(client, args, report)).await.err();
+            failure = Box::pin(queue.refill(client, args)).await.err();
         }
         while failure.is_none()
             && in_flight.len() < usize::from(args.concurrency)
@@ -98,16 +95,10 @@ async fn pump(
             }
             Some((destination, documents, (statuses, result))) = in_flight.next() => {
                 let results = queue.settle(documents, statuses);
-                if queue.order.is_blind()
-                    && results.iter().any(|(_, status)| matches!(status, Status::Taken(_)))
-                    && !std::mem::replace(&mut warned_of_race, true)
-                {
-                    report.note(RACE_WARNING);
-                }
                 let mut finished = Vec::new();
                 for (document, status) in results {
-                    if let Some(earlier) = deferred.supersede(&document, &status, args.if_absent) {
-                        report.row(earlier, if args.if_absent { Status::Kept } else { Status::Replaced })?;
+                    if let Some(earlier) = deferred.supersede(&document, &status) {
+                        report.row(earlier, Status::Replaced)?;
                     }
                     finished.extend(deferred.settle(&destination, document, status)?);
                 }
@@ -141,7 +132,7 @@ impl Queue {
     }
 
     /// Makes the next wave or window ready, if it may start. Afterwards `keys` is empty only if no row is left.
-    async fn refill(&mut self, client: &Client, args: &ImportArgs, report: &Report<'_>) -> Result<()> {
+    async fn refill(&mut self, client: &Client, args: &ImportArgs) -> Result<()> {
         if self.keys.is_empty()
             && let Some(wave) = self.order.next_wave()
         {
@@ -157,7 +148,7 @@ impl Queue {
         let Some((destination, documents)) = self.held.take_if(may_start) else { return Ok(()) };
         if self.destination.as_ref() != Some(&destination) {
             if !self.is_repeating {
-                collections::prepare(client, args, &destination, report).await?;
+                collections::prepare(client, args, &destination).await?;
             }
             self.order = if args.verify || is_sequential(args) {
                 Order::default()

@@ -5,21 +5,25 @@
 //! where the next row starts is an error.
 
 use std::io::{BufReader, Cursor, Read};
+use std::sync::Arc;
 
 use anyhow::{Context, Result, ensure};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 
+use super::rows::Destination;
 use super::schema::Schema;
 use crate::cli::{Format, ImportArgs};
-use crate::export::format::{NamedIndex, Quotas, References, Rules};
+use crate::export::format::References;
 
 mod columns;
 mod csv;
 mod decode;
 mod detect;
 mod duplicates;
+mod dynamodb;
 mod escapes;
 mod fields;
+mod first_row;
 mod full;
 mod header;
 mod ids;
@@ -32,7 +36,6 @@ mod sink;
 mod table;
 mod wrapped;
 
-pub use duplicates::Resemblance;
 pub use sink::Sink;
 
 /// The most input that is held for one row. Escapes and wrappers can make a row larger than its document.
@@ -42,15 +45,9 @@ const ROW_BYTES_MAX: usize = 3 * DOCUMENT_BYTES_MAX;
 pub struct Findings {
     /// Whether the input was read to its end.
     pub result: Result<()>,
-    /// Describes the rows that share a key, if any do.
-    pub duplicates: Option<String>,
-    pub sorted_export: Resemblance,
-    pub full_export: bool,
-    /// A full export's indexes, each with the name of its collection.
-    pub indexes: Vec<(String, NamedIndex)>,
-    /// Likewise, its quotas, rules and references.
-    pub quotas: Vec<(String, Quotas)>,
-    pub rules: Vec<(String, Rules)>,
+    /// The collections of a full export.
+    pub collections: Vec<Arc<Destination>>,
+    /// Their references, by the name of the collection.
     pub references: Vec<(String, References)>,
 }
 
@@ -63,8 +60,10 @@ pub fn read(input: Box<dyn Read>, args: &ImportArgs, schema: &Schema, mut sink: 
 fn read_rows(input: Box<dyn Read>, args: &ImportArgs, schema: &Schema, sink: &mut Sink) -> Result<()> {
     let mut input = decode::to_utf8(input)?;
     let head = detect::head(&mut input).context("read the input")?;
-    let format =
-        args.format.filter(|&format| format != Format::Mongodb).unwrap_or_else(|| detect::format(&head));
+    let format = args
+        .format
+        .filter(|format| !matches!(format, Format::Mongodb | Format::Dynamodb))
+        .unwrap_or_else(|| detect::format(&head));
     ensure!(
         format == Format::Full || !args.all,
         "--all needs a file written by `borough export --all` or `--full`"
@@ -72,17 +71,22 @@ fn read_rows(input: Box<dyn Read>, args: &ImportArgs, schema: &Schema, sink: &mu
     ensure!(
         matches!(format, Format::Csv | Format::Tsv)
             || head.is_empty()
-            || (args.columns.is_empty() && args.null.is_none() && args.decimal.is_none()),
-        "--columns, --null and --decimal apply to CSV, but the input is JSON"
+            || (args.columns.is_empty()
+                && args.column_names.is_empty()
+                && args.null.is_none()
+                && args.decimal.is_none()),
+        "--columns, --column-names, --null and --decimal apply to CSV, but the input is JSON"
     );
     ensure!(
-        !args.escapes || matches!(format, Format::Csv | Format::Tsv | Format::Ndjson),
+        !args.has_escapes() || matches!(format, Format::Csv | Format::Tsv | Format::Ndjson),
         "--escapes applies to tables and to one JSON object per line"
     );
     let input = BufReader::with_capacity(256 << 10, Cursor::new(&head).chain(input));
     match format {
         Format::Full => full::read(lines::Lines::new(input, &head), args, sink),
-        Format::Ndjson | Format::Mongodb => lines::read(lines::Lines::new(input, &head), args.escapes, sink),
+        Format::Ndjson | Format::Mongodb | Format::Dynamodb => {
+            lines::read(lines::Lines::new(input, &head), args.has_escapes(), sink)
+        }
         Format::Json => json::read(input, sink),
         Format::JsonCsv => table::read_json_column(input, sink),
         Format::Csv | Format::Tsv => table::read(input, &head, args, schema, sink),

@@ -1,18 +1,20 @@
 //! Restores or verifies the references of a full export. They come after the documents, so their order does not matter.
 
-use anyhow::{Context, Result, ensure};
-use borough_client::{Admin, Error};
-use borough_proto::http_api::ReferenceDefinition;
+use anyhow::{Context, Result, bail, ensure};
+use borough_client::Admin;
 
 use super::indexes;
 use super::report::Report;
 use crate::cli::ImportArgs;
 use crate::export::format::References;
 
-/// A reference whose documents are being checked.
-pub struct Check {
-    title: String,
-    operation: String,
+/// What is left to do once the references are created.
+#[derive(Default)]
+pub struct Checks {
+    /// Each reference whose documents are being checked, with the operation that does so.
+    running: Vec<(String, String)>,
+    /// Why references are not as in the export. They must not keep the other definitions out.
+    faults: Vec<String>,
 }
 
 /// Existing references are left alone.
@@ -21,29 +23,25 @@ pub async fn restore(
     args: &ImportArgs,
     all: &[(String, References)],
     report: &Report<'_>,
-) -> Result<Vec<Check>> {
-    if args.dry_run {
-        return Ok(Vec::new());
-    }
-    let mut checks = Vec::new();
+) -> Result<Checks> {
+    let mut checks = Checks::default();
     for (collection, references) in all {
-        let existing = match admin.references(collection).await {
-            Err(Error::Forbidden(_)) => {
-                report.note(&format!(
-                    "warning: skipped the references of {collection}: the token lacks the `admin` right"
-                ));
-                continue;
-            }
-            found => found.context("cannot compare the references with those of the export")?,
-        };
+        let existing = admin
+            .references(collection)
+            .await
+            .context("cannot compare the references with those of the export")?;
         for (name, wanted) in references {
             let title = format!("reference {name} of {collection}");
             let reference = if let Some(found) = existing.iter().find(|found| found.name == *name) {
                 found.clone()
             } else if admin.collection(&wanted.to).await?.is_none() {
-                let to = &wanted.to;
-                let command = command(collection, name, wanted);
-                report.note(&format!("warning: skipped {title}. Once {to} is imported, run `{command}`"));
+                if !args.no_enforce_references {
+                    checks.faults.push(format!(
+                        "{title} is missing: import {} and repeat this import, or add --no-enforce-references to do \
+                         without it",
+                        wanted.to
+                    ));
+                }
                 continue;
             } else {
                 ensure!(!args.verify, "{title} is missing");
@@ -51,32 +49,29 @@ pub async fn restore(
             };
             reference.warnings.iter().for_each(|warning| report.note(&format!("warning: {warning}")));
             if reference.definition().enforce_at_once(wanted.enforce_at_once) != *wanted {
-                ensure!(!args.verify, "{title} has another definition than in the export");
-                report.note(&format!("warning: {title} keeps its definition; the export has another one"));
+                checks.faults.push(format!(
+                    "{title} has another definition than in the export: delete the reference first, or add --keep-options"
+                ));
             } else if reference.enforce_at_once && wanted.enforce_at_once {
                 report.note(&format!(
                     "{title} is enforced; `borough cluster status` lists any orphans from the export"
                 ));
             } else if reference.is_checking() {
                 ensure!(!args.verify, "{title} is still being checked");
-                checks.extend(reference.operation.map(|operation| Check { title, operation }));
+                checks.running.extend(reference.operation.map(|operation| (title, operation)));
             }
         }
     }
     Ok(checks)
 }
 
-pub async fn wait(admin: &Admin, checks: Vec<Check>, report: &Report<'_>) -> Result<()> {
-    for Check { title, operation } in checks {
+pub async fn wait(admin: &Admin, checks: Checks, report: &Report<'_>) -> Result<()> {
+    for (title, operation) in checks.running {
         report.note(&format!("checking {title} (operation {operation})"));
         indexes::wait(admin, &operation).await.with_context(|| format!("{title} is not enforced"))?;
     }
+    if !checks.faults.is_empty() {
+        bail!("{}", checks.faults.join("; "));
+    }
     Ok(())
-}
-
-fn command(collection: &str, name: &str, definition: &ReferenceDefinition) -> String {
-    let (field, to) = (definition.field.replace('\'', r"'\''"), &definition.to);
-    let action = definition.on_delete.map(|action| format!(" --on-delete {action}")).unwrap_or_default();
-    let at_once = if definition.enforce_at_once { " --enforce-at-once" } else { "" };
-    format!("borough reference create {collection} {name} --field '{field}' --to {to}{action}{at_once}")
 }

@@ -16,6 +16,8 @@ const ERRORS_SHOWN: u64 = 20;
 const DANGLING_ADVICE: &str = "note: some rows name a missing target. Import the targets, and then repeat this import. \
     If rows refer to each other in a cycle, run `borough reference delete`, repeat this import, and create the \
     reference again";
+const CONFLICT_ADVICE: &str = "note: each key holds one document. To keep several rows that share an id, import \
+    them into a new collection with --sort FIELD or --generate-ids";
 
 pub struct Report<'a> {
     args: &'a ImportArgs,
@@ -25,6 +27,7 @@ pub struct Report<'a> {
     started: Instant,
     save_failed: bool,
     has_dangling: bool,
+    has_conflict: bool,
     /// Errors, documents written and their bytes, in this run only.
     errors: u64,
     written: u64,
@@ -50,6 +53,7 @@ impl<'a> Report<'a> {
             started,
             save_failed: false,
             has_dangling: false,
+            has_conflict: false,
             errors: 0,
             written: 0,
             bytes: 0,
@@ -67,6 +71,7 @@ impl<'a> Report<'a> {
 
     pub fn row(&mut self, place: Place, status: Status) -> Result<()> {
         self.has_dangling |= matches!(status, Status::Dangling(_));
+        self.has_conflict |= matches!(status, Status::Conflict(_));
         let progress = &mut self.progress;
         progress.done.insert(place.row);
         let (count, error) = match status {
@@ -77,9 +82,10 @@ impl<'a> Report<'a> {
             Status::Valid => (&mut progress.valid, None),
             Status::Missing(error) => (&mut progress.missing, Some(error)),
             Status::Different(error) => (&mut progress.different, Some(error)),
-            Status::Rejected(error) | Status::Taken(error) | Status::Dangling(error) => {
-                (&mut progress.rejected, Some(error))
-            }
+            Status::Rejected(error)
+            | Status::Conflict(error)
+            | Status::Taken(error)
+            | Status::Dangling(error) => (&mut progress.rejected, Some(error)),
         };
         *count += 1;
         let Some(error) = error else { return Ok(()) };
@@ -135,6 +141,9 @@ impl<'a> Report<'a> {
         if self.has_dangling {
             say(DANGLING_ADVICE);
         }
+        if self.has_conflict && self.args.generate_ids.is_none() {
+            say(CONFLICT_ADVICE);
+        }
         if self.args.generate_ids.is_some() && self.progress.replaced + self.progress.kept > 0 {
             say(&format!(
                 "note: {} had been imported before; to add them again, use --generate-ids=LABEL with a new label",
@@ -182,7 +191,7 @@ impl<'a> Report<'a> {
             let seconds = self.started.elapsed().as_secs_f64().max(0.001);
             say(&format!(
                 "{} in all; this run: {} in {seconds:.1} s, {:.0} documents/s, {:.2} MB/s",
-                counted(created + replaced, "document"),
+                counted(created + replaced + kept, "document"),
                 HumanBytes(self.bytes),
                 self.written as f64 / seconds,
                 self.bytes as f64 / 1e6 / seconds,

@@ -7,6 +7,8 @@ use borough_proto::http_api::{ChangeOptions, CollectionOptions};
 use indicatif::HumanCount;
 use serde::{Deserialize, Serialize};
 
+use crate::export::format::{NamedIndex, Quotas, Rules};
+
 /// Where a row is in the input.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub struct Place {
@@ -68,14 +70,16 @@ pub struct Document {
 }
 
 /// The collection that rows go to.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug, Default, PartialEq, Eq)]
 pub struct Destination {
     pub name: String,
     pub options: CollectionOptions,
     pub changes: Option<ChangeOptions>,
     /// Whether the rows and options come from a full export.
     pub restore: bool,
-    pub indexes: Vec<crate::export::format::NamedIndex>,
+    pub quotas: Quotas,
+    pub rules: Rules,
+    pub indexes: Vec<NamedIndex>,
 }
 
 /// Rows and where they go.
@@ -96,7 +100,7 @@ pub struct RowWindow {
 pub enum Status {
     Created,
     Replaced,
-    /// `--if-absent` found a document.
+    /// An equal document is stored, or `--if-absent` found any.
     Kept,
     Expired,
     /// Passed `--dry-run` or `--verify`.
@@ -104,6 +108,8 @@ pub enum Status {
     Missing(String),
     Different(String),
     Rejected(String),
+    /// Rejected because a different document or row has its key.
+    Conflict(String),
     /// Rejected because another document has one of its unique values.
     Taken(String),
     /// Rejected because it names a missing target of an enforced reference.

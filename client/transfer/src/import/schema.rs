@@ -1,7 +1,6 @@
 //! What a collection says about the types of its fields, so that every table imported into it gets the same ones.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json};
@@ -9,9 +8,8 @@ use borough_proto::http_api::{FieldType, Index, IndexField};
 
 use crate::cli::{ColumnType, Format, ImportArgs};
 
-/// Stored documents whose types are compared with those of a table.
-const SAMPLE_DOCUMENTS: u32 = 10;
-const SAMPLE_DEADLINE: Duration = Duration::from_secs(10);
+/// Stored documents from which a table takes its types.
+const SAMPLE_DOCUMENTS: u32 = 100;
 
 #[derive(Default)]
 pub struct Schema {
@@ -31,10 +29,12 @@ impl Schema {
         };
         let indexes = indexes(client, name).await?.into_iter().flatten();
         schema.add_indexed(indexes.flat_map(|index| index.fields).collect());
-        // These only lead to warnings, so the import can do without them.
-        let sample = client.raw(name).list().page_size(SAMPLE_DOCUMENTS).deadline(SAMPLE_DEADLINE);
-        if let Ok(page) = sample.page().await {
-            page.items.iter().for_each(|document| schema.add_stored(document.get()));
+        match client.raw(name).list().stored().page_size(SAMPLE_DOCUMENTS).page().await {
+            Ok(page) => page.items.iter().for_each(|document| schema.add_stored(document.get())),
+            Err(Error::Forbidden(_) | Error::CollectionNotFound(_)) => {}
+            Err(error) => {
+                return Err(error).with_context(|| format!("read the types of the fields of {name}"));
+            }
         }
         Ok(schema)
     }

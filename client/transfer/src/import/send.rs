@@ -1,13 +1,17 @@
 //! Writes, verifies or reads one batch, retrying until every document has a result.
+//!
+//! By default, a row is written only if its key is free, which costs a first import nothing. If the key is taken, the
+//! stored document is read. An equal one counts as this row, so retries and repeated imports succeed.
 
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use borough_client::{Client, Error, ItemKey, Json, ProblemKind};
+use borough_client::{Client, Error, Etag, ItemKey, Json, ProblemKind};
 use borough_proto::backoff::Backoff;
 use borough_proto::http_api::Record;
+use tokio::sync::Semaphore;
 
 use super::compare::compare;
 use super::rows::{Body, Destination, Document, Item, Status};
@@ -23,6 +27,12 @@ const STALL_QUIET: Duration = Duration::from_secs(3);
 const CREATED_MAX: Duration = Duration::from_secs(5);
 const PAUSES: Backoff = Backoff { first: Duration::from_millis(50), max: Duration::from_secs(2) };
 const PRECONDITION_REQUIRED: Option<u16> = Some(428);
+/// How much too late a document can expire if its write was cut off before the router had made the time exact.
+const EXPIRY_DRIFT_MS: u64 = 5000;
+const REMEDY: &str = "--replace overwrites it, and --if-absent keeps it";
+
+/// Stored documents that are read at once to compare them. Their sizes are unknown, so this bounds the memory.
+static COMPARED: Semaphore = Semaphore::const_new(200);
 
 /// Shared by all batches, because they usually stall together.
 static STALLS: Stalls = Stalls(Mutex::new(None));
@@ -46,27 +56,41 @@ pub struct Sender<'a> {
     pub client: &'a Client,
     /// Compare instead of writing.
     pub verify: bool,
-    pub if_absent: bool,
+    pub existing: Existing,
     pub destination: &'a Destination,
 }
 
-#[derive(Clone, Copy)]
+/// What happens if a row's key already has a document.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// The row is rejected unless they are equal.
+    Compare,
+    Keep,
+    Replace,
+}
+
 enum Condition {
     None,
     Absent,
     Present,
+    Version(Etag),
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Action {
     Write,
+    /// Compare with the document that has refused the write.
+    Compare,
     Verify,
     Read,
 }
 
 struct Task<'a> {
     item: &'a Item,
+    action: Action,
     condition: Condition,
+    /// The version of the document that has refused the write.
+    version: Option<Etag>,
     status: Option<Status>,
     stored: Option<Record>,
 }
@@ -75,47 +99,69 @@ type Results = Result<Vec<Result<Status, Error>>, Error>;
 
 impl<'a> Sender<'a> {
     pub fn new(client: &'a Client, args: &ImportArgs, destination: &'a Destination) -> Self {
-        Self { client, verify: args.verify, if_absent: args.if_absent, destination }
+        let existing = match (args.replace, args.if_absent) {
+            (true, _) => Existing::Replace,
+            (false, true) => Existing::Keep,
+            (false, false) => Existing::Compare,
+        };
+        Self { client, verify: args.verify, existing, destination }
     }
 
     /// The status of each document, and the error that left some without one.
     pub async fn send(&self, documents: &[Document]) -> (Vec<Option<Status>>, Result<()>) {
-        let mut tasks = self.tasks(documents);
-        let action = if self.verify { Action::Verify } else { Action::Write };
-        let result = self.complete(action, &mut tasks).await;
+        let mut tasks = self.tasks(if self.verify { Action::Verify } else { Action::Write }, documents);
+        let result = self.complete(&mut tasks).await;
         (tasks.into_iter().map(|task| task.status).collect(), result)
     }
 
     /// What is stored under the key of each document.
     pub async fn stored(&self, documents: &[Document]) -> Result<Vec<Option<Record>>> {
-        let mut tasks = self.tasks(documents);
-        self.complete(Action::Read, &mut tasks).await?;
+        let mut tasks = self.tasks(Action::Read, documents);
+        self.complete(&mut tasks).await?;
         Ok(tasks.into_iter().map(|task| task.stored).collect())
     }
 
-    fn tasks<'d>(&self, documents: &'d [Document]) -> Vec<Task<'d>> {
-        let condition = if self.if_absent { Condition::Absent } else { Condition::None };
-        documents.iter().map(|row| Task { item: &row.item, condition, status: None, stored: None }).collect()
+    fn tasks<'d>(&self, action: Action, documents: &'d [Document]) -> Vec<Task<'d>> {
+        let condition =
+            || if self.existing == Existing::Replace { Condition::None } else { Condition::Absent };
+        let task =
+            |item| Task { item, action, condition: condition(), version: None, status: None, stored: None };
+        documents.iter().map(|row| task(&row.item)).collect()
     }
 
-    async fn complete(&self, action: Action, tasks: &mut [Task<'_>]) -> Result<()> {
+    async fn complete(&self, tasks: &mut [Task<'_>]) -> Result<()> {
         let mut batch = tasks.len();
         let mut progressed = Instant::now();
         let mut pauses = 0;
         loop {
-            let mut pending: Vec<_> =
-                tasks.iter_mut().filter(|task| task.status.is_none()).take(batch).collect();
-            if pending.is_empty() {
+            let Some(action) = tasks.iter().find(|task| task.status.is_none()).map(|task| task.action) else {
                 return Ok(());
-            }
+            };
+            let mut pending: Vec<_> = tasks
+                .iter_mut()
+                .filter(|task| task.status.is_none() && task.action == action)
+                .take(batch)
+                .collect();
             let results = match action {
                 Action::Write => self.write(&pending).await,
+                Action::Compare => {
+                    let _room = COMPARED.acquire_many(pending.len() as u32).await?;
+                    self.read(&mut pending).await
+                }
                 Action::Verify => self.verify(&pending).await,
                 Action::Read => self.read(&mut pending).await,
             };
             let results = match results {
                 Ok(results) => results,
                 Err(error) if router_lacks_records(&error) => return Err(explain(error)),
+                Err(Error::Forbidden(_)) if action == Action::Compare => {
+                    let reason = "already exists, and comparing it needs the `read` right";
+                    for task in pending {
+                        task.status =
+                            Some(Status::Rejected(format!("{} {reason}; {REMEDY}", task.item.key())));
+                    }
+                    continue;
+                }
                 // One document may be the cause, and it must not keep the others out.
                 Err(Error::Invalid(_)) if pending.len() > 1 => {
                     batch = 1;
@@ -154,20 +200,24 @@ impl<'a> Sender<'a> {
     /// Applies one result to its task. Returns the error if the next attempt should wait.
     fn settle(&self, task: &mut Task<'_>, result: Result<Status, Error>) -> Option<Error> {
         match result {
+            Ok(_) if task.action == Action::Compare => self.settle_comparison(task),
             Ok(status) => task.status = Some(status),
             Err(error) if is_transient(&error) || is_collection_full(&error) => return Some(error),
-            Err(Error::AlreadyExists { .. }) if self.if_absent => task.status = Some(Status::Kept),
+            Err(Error::AlreadyExists { current, .. }) => match self.existing {
+                Existing::Compare => (task.action, task.version) = (Action::Compare, current),
+                Existing::Keep => task.status = Some(Status::Kept),
+                Existing::Replace => task.condition = Condition::Present,
+            },
             // Where preconditions are required, a restore tries to create and then to replace.
             Err(error) if error.status() == PRECONDITION_REQUIRED && self.destination.restore => {
                 task.condition = Condition::Absent
             }
-            Err(Error::AlreadyExists { .. }) => task.condition = Condition::Present,
             Err(error @ Error::PreconditionFailed { .. }) => {
                 task.condition = Condition::Absent;
                 return Some(error);
             }
             Err(error) if error.status() == PRECONDITION_REQUIRED => {
-                let reason = format!("{} requires preconditions: use --if-absent", self.destination.name);
+                let reason = format!("{} requires preconditions: remove --replace", self.destination.name);
                 task.status = Some(Status::Rejected(reason));
             }
             Err(error @ Error::Taken { .. }) => task.status = Some(Status::Taken(error.to_string())),
@@ -186,6 +236,24 @@ impl<'a> Sender<'a> {
         None
     }
 
+    /// Decides on a row whose key was taken, once the stored document has been read.
+    fn settle_comparison(&self, task: &mut Task<'_>) {
+        let (stored, restore) = (task.stored.take(), self.destination.restore);
+        let has_drifted = stored.as_ref().is_some_and(|stored| has_drifted(task.item, stored));
+        match (compare(task.item, stored, restore), task.version.take()) {
+            (Status::Valid, _) => task.status = Some(Status::Kept),
+            (Status::Different(_), Some(version)) if has_drifted => {
+                (task.action, task.condition) = (Action::Write, Condition::Version(version));
+            }
+            (Status::Different(difference), _) => {
+                let reason = format!("{difference} in the collection or in an earlier row; {REMEDY}");
+                task.status = Some(if restore { Status::Rejected(reason) } else { Status::Conflict(reason) });
+            }
+            // It has expired or was deleted meanwhile.
+            _ => (task.action, task.condition) = (Action::Write, Condition::Absent),
+        }
+    }
+
     async fn write(&self, tasks: &[&mut Task<'_>]) -> Results {
         let mut batch = self.client.raw(&self.destination.name).batch_write();
         for task in tasks {
@@ -197,10 +265,11 @@ impl<'a> Sender<'a> {
                     batch.restore(Record::new(id.clone(), sort.clone(), text.clone(), *expires_ms))
                 }
             };
-            batch = match task.condition {
+            batch = match &task.condition {
                 Condition::None => batch,
                 Condition::Absent => batch.if_absent(),
                 Condition::Present => batch.if_match("*"),
+                Condition::Version(version) => batch.if_match(version.clone()),
             };
         }
         let status = |created| if created { Status::Created } else { Status::Replaced };
@@ -232,6 +301,13 @@ impl<'a> Sender<'a> {
         };
         request.records().await
     }
+}
+
+/// Whether `stored` is this very row, but expires a moment later.
+fn has_drifted(item: &Item, stored: &Record) -> bool {
+    let Body::Timed { text, expires_ms: Some(wanted) } = &item.body else { return false };
+    let drift = stored.expires_ms.and_then(|found| found.checked_sub(*wanted));
+    *text == stored.text && drift.is_some_and(|drift| drift <= EXPIRY_DRIFT_MS)
 }
 
 /// It would reject every further row too, so the import stops where it can be resumed.

@@ -12,7 +12,6 @@ use borough_proto::http_api::{
     BatchItem, BatchReply, BatchWrite, BatchWriteRequest, ClusterStatus, Collection, CollectionOptions, Page,
 };
 
-use super::advice::Target;
 use super::read::tests::{findings, windows};
 use super::rows::Document;
 use super::*;
@@ -278,83 +277,39 @@ async fn import(url: &str, text: &str, flags: &str) -> Result<()> {
 }
 
 #[tokio::test]
-async fn empty_input_creates_the_collection_as_released() {
+async fn empty_input_creates_the_collection() {
     let (script, url, _tasks) = serve(Scripted::default()).await;
     import(&url, "", "--sort at").await.unwrap();
     assert_eq!(script.lock().unwrap().collections.get("c"), Some(&true));
 }
 
-const TWO_ITEMS: &str = "{\"id\":1,\"sort\":\"a\"}\n{\"id\":1,\"sort\":\"b\"}\n";
-
 #[tokio::test]
-async fn a_stop_at_a_repeated_id_offers_only_what_works_for_the_collection() {
-    for sorted in [None, Some(true), Some(false)] {
-        for (flags, offer, works) in [
-            ("--sort sort", "item, import with `--sort sort`", sorted != Some(false)),
-            ("--format ndjson", "--format", sorted != Some(true)),
-        ] {
-            let collections = sorted.map(|sorted| ("c".to_owned(), sorted)).into_iter().collect();
-            let (_, url, _tasks) = serve(Scripted { collections, ..Scripted::default() }).await;
-            let error = import(&url, TWO_ITEMS, "").await.unwrap_err().to_string();
-            assert_eq!(error.contains(offer), works, "{error}");
-            assert_eq!(error.contains("delete c first"), sorted == Some(false), "{error}");
-            assert_eq!(import(&url, TWO_ITEMS, flags).await.is_ok(), works, "{sorted:?} {flags}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn a_stop_after_rows_were_written_says_to_delete_the_new_collection() {
+async fn a_sorted_export_without_its_flag_creates_no_collection() {
+    let items = "{\"id\":1,\"sort\":\"a\"}\n{\"id\":1,\"sort\":\"b\"}\n";
     let (script, url, _tasks) = serve(Scripted::default()).await;
-    // Enough rejected rows to send the window before the id repeats, as slow input does.
-    let text = TWO_ITEMS.replacen('\n', &format!("\n{}", "{}\n".repeat(1000)), 1);
-    let error = import(&url, &text, "").await.unwrap_err().to_string();
-    assert_eq!(script.lock().unwrap().collections.get("c"), Some(&false));
-    assert!(error.contains("delete c first") && error.contains("--sort sort"), "{error}");
+    let error = import(&url, items, "").await.unwrap_err().to_string();
+    assert!(error.contains("--sort sort"), "{error}");
+    assert!(script.lock().unwrap().collections.is_empty());
+    import(&url, items, "--sort sort").await.unwrap();
 }
 
-fn warnings(text: &str, flags: &str, target: Target) -> String {
-    let args = read::tests::arguments(&format!("c - {flags}"));
-    advice::warnings(&args, &findings(text, &args).0, target).join("\n")
-}
-
-#[test]
-fn a_sorted_export_with_one_item_per_id_gets_a_warning() {
-    let mut ids = ["a", "b", "c"];
-    ids.sort_by_key(|id| borough_proto::key::hash_id(id));
-    let mut lines = ids.map(|id| format!("{{\"id\":\"{id}\",\"sort\":\"x\"}}\n"));
-    let warning = warnings(&lines.concat(), "", Target::Unsorted);
-    assert!(warning.contains("--sort sort") && warning.contains("delete c first"), "{warning}");
-    assert_eq!(warnings(&lines.concat(), "--sort sort", Target::Sorted), "");
-    assert_eq!(warnings(&lines.concat(), "--format ndjson", Target::Unsorted), "");
-    lines.reverse();
-    for other in [lines.concat().as_str(), "{\"id\":1}", ""] {
-        assert_eq!(warnings(other, "", Target::Unsorted), "", "{other}");
-    }
-}
-
-#[test]
-fn duplicate_keys_get_advice_that_fits_the_collection_and_the_format() {
-    let rows = "id,n\n1,a\n1,a";
-    assert!(warnings(rows, "", Target::Unsorted).contains("delete c first"));
-    assert!(warnings(rows, "--sort n", Target::Sorted).contains("rows, import with a --sort field"));
-    assert!(warnings(rows, "--dry-run", Target::Unknown).contains("new or sorted collection"));
-    let export = r#"{"boroughExport":{"version":1,"all":false}}
-{"collection":{"name":"a","options":{}}}
-{"record":{"id":"1","document":{}}}
-{"end":{"collections":1,"documents":1}}
-"#;
-    let warning = warnings(&export.repeat(2), "", Target::Unsorted);
-    assert!(warning.contains("1 duplicate key") && !warning.contains("--sort"), "{warning}");
+#[tokio::test]
+async fn a_dry_run_finds_different_rows_with_one_key() {
+    let (_, url, _tasks) = serve(Scripted::default()).await;
+    let rows = "id,n\n1,a\n1,a\n1,b\n2,b";
+    assert_eq!(import(&url, rows, "--dry-run").await.unwrap_err().to_string(), "1 row could not be imported");
+    import(&url, rows, "--dry-run --replace").await.unwrap();
 }
 
 #[test]
 fn a_renamed_collection_still_refers_to_itself_and_to_other_targets() {
     let export = r#"{"boroughExport":{"version":1,"all":false}}
-{"collection":{"name":"a","options":{},"references":{"own":{"field":"f","to":"a"},"other":{"field":"g","to":"b"}}}}
+{"collection":{"name":"a","options":{},"references":{"own":{"field":"f","to":"a"},"other":{"field":"g","to":"b","onDelete":"cascade"}}}}
 {"end":{"collections":1,"documents":0}}
 "#;
-    let found = findings(export, &read::tests::arguments("c -")).0;
+    let error = findings(export, &read::tests::arguments("c -")).0.result.unwrap_err().to_string();
+    assert!(error.contains("--enforce-references"), "{error}");
+    let found = findings(export, &read::tests::arguments("c - --enforce-references")).0;
     found.result.unwrap();
     let (collection, references) = &found.references[0];
     assert_eq!([collection, &references["own"].to, &references["other"].to], ["c", "c", "b"]);

@@ -19,7 +19,7 @@ use borough_proto::wire::IndexInfo;
 use futures::{StreamExt as _, stream};
 
 use super::rows::{Document, Item, Status};
-use super::send::Sender;
+use super::send::{Existing, Sender};
 
 /// Stored documents per read, and concurrent reads. Their sizes are unknown, so these bound the memory.
 const READ_KEYS: usize = 25;
@@ -66,11 +66,6 @@ impl Order {
             && self.retry.as_ref().is_none_or(|retry| retry.refused.is_empty() && retry.rounds == 0)
     }
 
-    /// Whether rows that share a value can race.
-    pub fn is_blind(&self) -> bool {
-        self.retry.is_some() && self.unique.is_empty()
-    }
-
     /// Takes a window and returns its first wave.
     pub async fn start(&mut self, sender: &Sender<'_>, documents: Vec<Document>) -> Result<Vec<Document>> {
         if self.unique.is_empty() {
@@ -78,8 +73,8 @@ impl Order {
         }
         let mut values: Vec<_> =
             documents.iter().map(|row| self.values(&row.item, row.item.text())).collect();
-        // With `--if-absent`, no row frees a value.
-        if self.retry.is_none() && !sender.if_absent {
+        // Without `--replace`, no row frees a value.
+        if self.retry.is_none() && sender.existing == Existing::Replace {
             match self.add_stored_values(sender, &documents, &mut values).await {
                 Err(error) if matches!(error.downcast_ref(), Some(Error::Forbidden(_))) => {
                     self.retry = Some(RetryRounds::default());

@@ -17,7 +17,7 @@ use super::lease::{Lease, Write};
 use super::state::{Cursor, Phase, Progress};
 use crate::import::requests::{side_by_side, split};
 use crate::import::rows::{Body, Destination, Document, Item, Place, Status};
-use crate::import::send::Sender;
+use crate::import::send::{Existing, Sender};
 
 /// A step ends early once it has this many suspects.
 const SUSPECTS_MAX: usize = 20_000;
@@ -117,8 +117,8 @@ impl Scan<'_> {
             Document { place: Place { row: 0, line: 0 }, key_hash: 0, item }
         });
         let (name, options) = (self.table.collection.clone(), options(self.table));
-        let destination = &Destination { name, options, changes: None, restore: false, indexes: Vec::new() };
-        let sender = &Sender { client: self.client, destination, verify: true, if_absent: false };
+        let destination = &Destination { name, options, ..Destination::default() };
+        let sender = &Sender { client: self.client, destination, verify: true, existing: Existing::Keep };
         let mut sent = stream::iter(side_by_side(split(documents.collect(), BATCH_ITEMS_MAX)))
             .map(|documents| async move { (sender.send(&documents).await, documents) })
             .buffer_unordered(CONCURRENCY);

@@ -11,6 +11,7 @@ use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::http::Http;
 use serde_json::json;
 
+mod existing;
 mod indexes;
 mod memory;
 mod references;
@@ -64,6 +65,8 @@ async fn export_and_import() -> Result<()> {
     cases.run("a table takes its types from the collection", indexes::types(&http)).await;
     cases.run("unique values go as if rows were written one by one", indexes::input_order(&http)).await;
     cases.run("a token without `admin` hands unique values over", indexes::without_admin(&cluster)).await;
+    cases.run("only --replace overwrites a different document or row", existing::documents(&http)).await;
+    cases.run("only an unfinished import changes options unasked", existing::options(&http)).await;
     cases.run("generated ids survive a rerun", generated_ids(&http)).await;
     cases.run("references are restored, and rows come in any order", references::any_order(&http)).await;
     cases.finish()
@@ -97,7 +100,7 @@ async fn plain_export(http: &Http) -> Result<()> {
     borough(http, "import orders2 -", &export.out, 1).await?.says("--sort sort")?;
     borough(http, "import orders2 - --sort sort", &export.out, 0).await?.says("2 created")?;
     let export = borough(http, "export orders --sort at", "", 0).await?;
-    borough(http, "import orders3 -", &export.out, 0).await?.says("1 duplicate key")?.says("--sort")?;
+    borough(http, "import orders3 -", &export.out, 1).await?.says("1 rejected")?.says("--sort")?;
     check_eq!(borough(http, "export orders3", "", 0).await?.err, "");
     http.put("/v1/orders3/2", &json!({})).expect(201).await?;
     check_eq!(borough(http, "export orders3 --partition 2", "", 0).await?.out, "{\"id\":\"2\"}\n");
@@ -105,11 +108,6 @@ async fn plain_export(http: &Http) -> Result<()> {
     let full = borough(http, "export orders3 --partition 2 --full", "", 0).await?.out;
     ensure!(full.contains(r#"{"record":{"id":"2","#) && full.contains(r#""documents":1}"#), "{full}");
     borough(http, "export absent --partition 2", "", 1).await?.says("absent")?;
-    borough(http, "import orders4 -", "{\"id\":\"1\",\"sort\":\"a\"}\n", 0)
-        .await?
-        .says("delete orders4 first")?
-        .says("--sort sort")?
-        .says("1 document in all")?;
     Ok(())
 }
 
@@ -136,13 +134,14 @@ async fn partial_restore(http: &Http) -> Result<()> {
     let largest = format!("{{{}}}", "\n".repeat((1 << 20) - 2));
     http.call(reqwest::Method::PUT, "/v1/carts/1").body("application/json", largest).expect(201).await?;
     let all = borough(http, "export --all", "", 0).await?.out;
-    borough(http, "import carts -", &all, 0).await?.says("1 row: 0 created, 1 replaced")?;
+    borough(http, "import carts - --replace", &all, 0).await?.says("1 row: 0 created, 1 replaced")?;
     borough(http, "import absent -", &all, 1).await?.says("no collection named absent")?;
     let one = borough(http, "export carts --full", "", 0).await?.out;
     http.create_collection("baskets", &json!({})).await?;
     borough(http, "import hampers - --keep-options", &one, 1).await?.says("no such collection")?;
     borough(http, "import baskets - --keep-options", &one, 0).await?.says("1 created")?;
-    borough(http, "import baskets -", &one, 0).await?.says("use --keep-options\nchanged the options")?;
+    borough(http, "import baskets -", &one, 1).await?.says("defaultTtl = null")?;
+    borough(http, "import baskets - --keep-options=false", &one, 0).await?.says("1 already present")?;
     ensure!(borough(http, "export baskets --full", "", 0).await?.out == one.replace("carts", "baskets"));
     let cut: String = one.split_inclusive('\n').take(3).collect();
     let truncated = borough(http, "import baskets -", &cut, 1).await?;
@@ -155,19 +154,22 @@ async fn counts(cluster: &Cluster) -> Result<()> {
     let http = &cluster.http();
     let rows = format!("id,n\n1,a\n2,b\n1,c\n{}", ",x\n".repeat(25));
     check_eq!(
-        borough(http, "import counted - --dry-run", &rows, 1).await?.says("3 valid")?.out.lines().count(),
+        borough(http, "import counted - --dry-run --replace", &rows, 1)
+            .await?
+            .says("3 valid")?
+            .out
+            .lines()
+            .count(),
         3
     );
     borough(http, "import counted -", "[{\"id\":1},", 1).await?.says("not closed")?;
     borough(http, "import counted -", "{}", 1).await?.says("1 rejected")?;
     http.get("/admin/v1/collections/counted").expect(404).await?;
     let errors = cluster.dir().join("errors");
-    let import = borough(http, &format!("import counted - --errors {}", errors.display()), &rows, 1).await?;
+    let import =
+        borough(http, &format!("import counted - --replace --errors {}", errors.display()), &rows, 1).await?;
     check_eq!(import.err.lines().filter(|line| line.starts_with("line ")).count(), 20);
-    import
-        .says("5 more errors")?
-        .says("28 rows: 2 created, 1 replaced, 25 rejected")?
-        .says("\"1\" on line 4")?;
+    import.says("5 more errors")?.says("28 rows: 2 created, 1 replaced, 25 rejected")?;
     check_eq!(std::fs::read_to_string(errors)?.lines().count(), 25);
     check_eq!(http.document("/v1/counted/1").await?, Some(json!({"id": 1, "n": "c"})));
     Ok(())
@@ -179,7 +181,10 @@ async fn generated_ids(http: &Http) -> Result<()> {
         .await?
         .says("2 created, 0 replaced, 1 rejected")?;
     let corrected = "page,zip\nb,2\na,1\na,1\n";
-    borough(http, import, corrected, 0).await?.says("1 created, 2 replaced")?.says("imported before")?;
+    borough(http, import, corrected, 0)
+        .await?
+        .says("1 created, 0 replaced, 0 rejected, 2 already present")?
+        .says("imported before")?;
     borough(http, &format!("{import} --verify"), corrected, 0).await?.says("3 equal")?;
     borough(http, &format!("{import}=tuesday"), corrected, 0).await?.says("3 created")?;
     let stored = borough(http, "export visits", "", 0).await?.out;

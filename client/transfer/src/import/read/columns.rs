@@ -1,8 +1,7 @@
-//! Infers the types of CSV columns and converts their values to JSON. Ambiguous values stay text, with a warning.
+//! Infers the types of CSV columns and converts their values to JSON.
 //!
-//! A column takes its type from `--columns`, else from an index on its field, else from a sample of its
-//! values. A value that does not fit a type from the first two sources rejects its row. A value that does not
-//! fit an inferred type stays text, with a warning.
+//! A column takes its type from `--columns`, else from an index on its field, else from stored documents, else from a
+//! sample of its values. A value that does not fit rejects its row. A value with two likely meanings stops the import.
 
 use std::borrow::Cow;
 
@@ -23,16 +22,23 @@ const SIGNED_CHARS_MAX: usize = 7;
 pub struct Dialect {
     pub null: Option<String>,
     pub decimal: Option<DecimalMark>,
-    pub escapes: bool,
+    /// `None` if the user has not said.
+    pub escapes: Option<bool>,
     /// Whether it has tabs or no quoting, as the output of a database does.
     pub like_dump: bool,
     pub semicolons: bool,
+    /// Whether the header has spaces around its names, which shows that such spaces are not data.
+    pub padded: bool,
 }
 
 impl Dialect {
+    fn has_escapes(&self) -> bool {
+        self.escapes == Some(true)
+    }
+
     /// A database neither pads nor omits a value, so its spaces and empty strings are data.
     pub fn is_exact(&self) -> bool {
-        self.escapes && self.like_dump
+        self.has_escapes() && self.like_dump
     }
 }
 
@@ -61,18 +67,17 @@ pub enum Source {
     Flag,
 }
 
-/// The warnings that a column gives once each.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Warning {
-    Type,
-    Spaces,
-    Key,
-    Points,
-    Escapes,
-    Null,
-    Date,
-    Groups,
-    Json,
+/// Why a row is not converted.
+pub enum Fault {
+    Row(String),
+    /// The answer is a flag that changes how other rows are read too, so none should be written without it.
+    Ambiguous(String),
+}
+
+impl From<String> for Fault {
+    fn from(reason: String) -> Self {
+        Self::Row(reason)
+    }
 }
 
 pub struct Column {
@@ -80,6 +85,8 @@ pub struct Column {
     pub role: Role,
     pub source: Source,
     pub kind: ColumnType,
+    /// Whether `kind` is that of stored documents, which a sample must not change.
+    pub is_stored: bool,
     dialect: Dialect,
     /// A writer that quotes the header may quote everything, so its quotes carry no meaning.
     always_quoted: bool,
@@ -88,11 +95,12 @@ pub struct Column {
     signed: bool,
     /// Whether the column is text although most of its sample looks like numbers.
     mixed: bool,
-    /// Whether it was taken for numbers, but its whole sample could be phone numbers or IP addresses.
-    grouped: bool,
+    /// Whether `--decimal` makes numbers of values that could all be phone numbers or IP addresses, or are stored as text.
+    may_be_codes: bool,
     /// Whether an empty string was stored.
     has_empty_text: bool,
-    warned: Vec<Warning>,
+    /// Whether the user has been told that its JSON or dates stay text.
+    is_explained: bool,
 }
 
 impl Column {
@@ -102,14 +110,15 @@ impl Column {
             role: Role::Data,
             source: Source::Pending,
             kind: ColumnType::Text,
+            is_stored: false,
             dialect,
             always_quoted,
             points: Points::Unknown,
             signed: false,
             mixed: false,
-            grouped: false,
+            may_be_codes: false,
             has_empty_text: false,
-            warned: Vec::new(),
+            is_explained: false,
         }
     }
 
@@ -132,17 +141,23 @@ impl Column {
         self.signed = values.iter().any(|value| value.starts_with(['-', '−']) && self.parse(value).is_some());
         let all =
             |kind| !self.has_empty_text && values.iter().all(|value| self.convert(kind, value).is_some());
-        self.kind = if all(ColumnType::Number) {
+        let inferred = if all(ColumnType::Number) {
             ColumnType::Number
         } else if self.role == Role::Data && all(ColumnType::Boolean) {
             ColumnType::Boolean
         } else {
             ColumnType::Text
         };
+        self.kind = if self.is_stored { self.kind } else { inferred };
         let numeric = values.iter().filter(|value| self.looks_numeric(value)).count();
-        self.mixed = self.kind == ColumnType::Text && 2 * numeric > values.len();
+        self.mixed = !self.is_stored && self.kind == ColumnType::Text && 2 * numeric > values.len();
         let has_groups = |value: &&str| value.matches(['.', ' ']).count() >= 2 && !value.contains(',');
-        self.grouped = self.kind == ColumnType::Number && values.iter().all(has_groups);
+        self.may_be_codes = inferred == ColumnType::Number
+            && if self.is_stored {
+                self.kind == ColumnType::Text && self.dialect.decimal.is_some()
+            } else {
+                values.iter().all(has_groups)
+            };
     }
 
     /// In the syntax of `--columns`.
@@ -155,7 +170,7 @@ impl Column {
     }
 
     /// The field as JSON, or `None` if it is left out.
-    pub fn json(&mut self, field: &Field, warn: impl Fn(String)) -> Result<Option<String>, String> {
+    pub fn json(&mut self, field: &Field, note: impl Fn(String)) -> Result<Option<String>, Fault> {
         let text = self.text(field);
         if self.is_null(field) || (text.is_empty() && self.role == Role::Expiry) {
             return Ok(Some("null".to_owned()));
@@ -166,121 +181,115 @@ impl Column {
             self.has_empty_text |= stored;
             return Ok(stored.then(|| quote("")));
         }
+        let keeps_spaces = self.kind == ColumnType::Text && self.role == Role::Data && !self.dialect.padded;
+        let text = if keeps_spaces { field.raw.as_slice() } else { text };
         let decoded =
-            if self.dialect.escapes { Cow::Owned(escapes::decode(text)?) } else { Cow::Borrowed(text) };
-        let value = std::str::from_utf8(&decoded).map_err(|_| NOT_UTF8)?;
-        if self.kind == ColumnType::Text && text.len() < field.raw.len() && self.first(Warning::Spaces) {
-            warn(format!("removed spaces around a value; `--columns {}` keeps them", self.describe()));
-        }
-        if !self.dialect.escapes && !field.quoted {
-            self.check_escapes(value, &warn);
-        }
+            if self.dialect.has_escapes() { Cow::Owned(escapes::decode(text)?) } else { Cow::Borrowed(text) };
+        let value = std::str::from_utf8(&decoded).map_err(|_| NOT_UTF8.to_owned())?;
+        self.check_escapes(field, value)?;
+        let json = self.convert(self.kind, value).ok_or_else(|| self.mismatch(value))?;
+        self.check_meaning(value)?;
         if self.kind == ColumnType::Text {
-            self.check_text(value, &warn);
+            self.explain_text(value, note);
         }
-        if let Some(json) = self.convert(self.kind, value) {
-            if self.kind == ColumnType::Number
-                && self.points != Points::Decimal
-                && numbers::is_ambiguous(value)
-                && self.first(Warning::Points)
-            {
-                warn(format!(
-                    "column `{}`: the point in {value} was read as a decimal point. `--decimal point` confirms \
-                     that; use `--decimal comma` if it separates thousands",
-                    excerpt(&self.name)
-                ));
+        Ok(Some(json))
+    }
+
+    fn mismatch(&self, value: &str) -> String {
+        let text = self.describe_as(ColumnType::Text);
+        let source = match self.source {
+            Source::Flag => String::new(),
+            Source::Index => ", whose type comes from an index".to_owned(),
+            Source::Pending | Source::Sample => {
+                let source = if self.is_stored { "stored documents" } else { "earlier rows" };
+                format!(
+                    ", whose type comes from {source}; `--columns {text} --replace` stores all rows with text"
+                )
             }
-            if self.grouped && self.first(Warning::Groups) {
-                let (value, text) = (excerpt(value), self.describe_as(ColumnType::Text));
-                warn(format!(
-                    "read {value} as the number {}; if it is a code, use `--columns {text}`",
-                    excerpt(&json)
-                ));
-            }
-            return Ok(Some(json));
-        }
-        let mismatch = format!("{:?} does not fit the column {}", excerpt(value), self.describe());
+        };
         let advice = if self.kind == ColumnType::Number { self.readings(value) } else { String::new() };
-        match self.source {
-            Source::Flag => return Err(format!("{mismatch}{advice}")),
-            Source::Index => return Err(format!("{mismatch}, whose type comes from an index{advice}")),
-            Source::Pending | Source::Sample => {}
-        }
-        if self.first(Warning::Type) {
-            warn(format!("{mismatch}; such values stay text (set the type with --columns){advice}"));
-        }
-        Ok(Some(quote(value)))
+        format!("{:?} does not fit the column {}{source}{advice}", excerpt(value), self.describe())
     }
 
     /// Escapes are never decoded on a guess: `C:\new` is also a path.
-    fn check_escapes(&mut self, value: &str, warn: impl Fn(String)) {
-        if value.as_bytes() == escapes::NULL {
-            if self.first(Warning::Null) {
-                warn(format!(
-                    r"column `{}` has the text \N; if that means null, use `--null '\N'`, or --escapes for the output of PostgreSQL or MySQL",
-                    excerpt(&self.name)
-                ));
-            }
-        } else if self.dialect.like_dump && escapes::is_likely(value) && self.first(Warning::Escapes) {
-            warn(format!(
-                "column `{}` keeps the backslashes in `{}`; if PostgreSQL or MySQL wrote them, use --escapes",
-                excerpt(&self.name),
-                excerpt(value)
-            ));
-        }
+    fn check_escapes(&self, field: &Field, value: &str) -> Result<(), Fault> {
+        let remedy = match value {
+            _ if self.dialect.escapes.is_some() || field.quoted => return Ok(()),
+            _ if value.as_bytes() == escapes::NULL => r"If it means null, add `--null '\N'`, or --escapes if",
+            _ if self.dialect.like_dump && escapes::is_likely(value) => "Add --escapes if",
+            _ => return Ok(()),
+        };
+        Err(Fault::Ambiguous(format!(
+            "column `{}` has the value `{}`. {remedy} PostgreSQL or MySQL wrote the file. To keep backslashes as text, \
+             add --escapes=false",
+            excerpt(&self.name),
+            excerpt(value)
+        )))
     }
 
-    /// Explains text that could have been a number or JSON, or that will not sort as expected.
-    fn check_text(&mut self, value: &str, warn: impl Fn(String)) {
+    /// Fails if `value` may well mean something other than what the column makes of it.
+    fn check_meaning(&self, value: &str) -> Result<(), Fault> {
+        let flags = || {
+            [ColumnType::Text, ColumnType::Number]
+                .map(|kind| format!("`--columns {}`", self.describe_as(kind)))
+        };
+        let question = if self.kind == ColumnType::Number
+            && self.points != Points::Decimal
+            && numbers::is_ambiguous(value)
+        {
+            format!(
+                "the point in {value} can be a decimal point or separate thousands: add `--decimal point` for the \
+                 first, or `--decimal comma` for the second"
+            )
+        } else if self.may_be_codes {
+            let [text, number] = flags();
+            format!("{} can be text or a number: add {text} or {number}", excerpt(value))
+        } else if self.kind == ColumnType::Text
+            && self.role == Role::Key
+            && self.source != Source::Flag
+            && let Some(integer) = without_zero_fraction(value)
+        {
+            let [text, number] = flags();
+            format!("the key can be {:?} or {:?}: add {text} or {number}", excerpt(value), excerpt(integer))
+        } else {
+            return Ok(());
+        };
+        Err(Fault::Ambiguous(format!("column `{}`: {question}", excerpt(&self.name))))
+    }
+
+    /// Says how text that is stored as written could become a number, JSON or a time.
+    fn explain_text(&mut self, value: &str, note: impl Fn(String)) {
         if self.mixed && (self.has_empty_text || self.number(value).is_none()) {
             self.mixed = false;
             let cause = if self.number(value).is_some() { "" } else { value };
-            warn(format!(
+            note(format!(
                 "column `{}` is text because of the value {:?}{}",
                 excerpt(&self.name),
                 excerpt(cause),
                 self.readings(value)
             ));
         }
+        if self.is_explained || self.source == Source::Flag {
+            return;
+        }
         // `{}` is no sign of JSON, because PostgreSQL also writes an empty array that way.
         if self.role == Role::Data
-            && self.source != Source::Flag
             && value.starts_with(['{', '['])
             && value != "{}"
-            && !self.warned.contains(&Warning::Json)
             && self.convert(ColumnType::Json, value).is_some()
         {
-            self.warned.push(Warning::Json);
-            warn(format!(
-                "column `{}` keeps JSON as text. `--columns {}` confirms that; `--columns {}` stores arrays and objects",
+            self.is_explained = true;
+            note(format!(
+                "column `{}` keeps JSON as text; `--columns {}` stores arrays and objects",
                 excerpt(&self.name),
-                self.describe(),
                 self.describe_as(ColumnType::Json)
             ));
-        }
-        if self.role != Role::Expiry
-            && self.source != Source::Flag
-            && is_local_date(value)
-            && self.first(Warning::Date)
-        {
-            warn(format!(
+        } else if self.role != Role::Expiry && is_local_date(value) {
+            self.is_explained = true;
+            note(format!(
                 "column `{}` keeps dates such as {:?} as written; to compare them by time, write them as YYYY-MM-DD",
                 excerpt(&self.name),
                 excerpt(value)
-            ));
-        }
-        if self.role == Role::Key
-            && self.source != Source::Flag
-            && let Some(integer) = without_zero_fraction(value)
-            && self.first(Warning::Key)
-        {
-            let name = excerpt(&self.name);
-            warn(format!(
-                "column `{name}` is text, so the key is {:?}, not {:?}, and likewise in later rows. \
-                 `--columns {name}:text` confirms that; `--columns {name}:number` drops the fraction \
-                 and rejects keys that are not exact integers",
-                excerpt(value),
-                excerpt(integer)
             ));
         }
     }
@@ -301,20 +310,13 @@ impl Column {
             .collect()
     }
 
-    /// Whether this is the first time that `warning` applies.
-    fn first(&mut self, warning: Warning) -> bool {
-        let first = !self.warned.contains(&warning);
-        self.warned.extend(first.then_some(warning));
-        first
-    }
-
     fn text<'a>(&self, field: &'a Field) -> &'a [u8] {
         let declared_text = self.source == Source::Flag && self.kind == ColumnType::Text;
         if declared_text || self.dialect.is_exact() { &field.raw } else { field.value() }
     }
 
     fn is_null(&self, field: &Field) -> bool {
-        (self.dialect.escapes && field.raw == escapes::NULL)
+        (self.dialect.has_escapes() && field.raw == escapes::NULL)
             || ((self.always_quoted || !field.quoted)
                 && self.dialect.null.as_ref().is_some_and(|null| null.as_bytes() == field.value()))
     }

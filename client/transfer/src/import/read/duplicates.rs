@@ -1,103 +1,48 @@
-//! Notices rows that would overwrite each other.
+//! Notices rows that share a key, without asking the cluster.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use borough_proto::document::{KeyField, inspect};
 use borough_proto::key::hash_id;
 
 use crate::cli::ImportArgs;
-use crate::import::rows::{Item, counted};
+use crate::import::rows::Item;
 
-/// Key hashes that are remembered, in about 38 MB.
+/// Keys that are remembered, in about 70 MB.
 const KEYS_MAX: usize = 3_500_000;
-const EXAMPLES_MAX: usize = 5;
 
+/// Hashes of each key and its first row, by which a dry run finds the conflicts that the cluster would.
 #[derive(Default)]
-pub struct Duplicates {
-    seen: HashSet<u64>,
-    count: u64,
-    examples: Vec<String>,
-}
+pub struct Duplicates(HashMap<u64, u64>);
 
 impl Duplicates {
-    /// `repeated` says that the caller has already recognised the key.
-    pub fn add(&mut self, key_hash: u64, repeated: bool, line: u64, item: &Item) {
-        let seen = if self.seen.len() < KEYS_MAX {
-            !self.seen.insert(key_hash)
-        } else {
-            self.seen.contains(&key_hash)
-        };
-        if seen || repeated {
-            self.count += 1;
-            if self.examples.len() < EXAMPLES_MAX {
-                self.examples.push(format!("{} on line {line}", item.key()));
-            }
+    /// Whether an earlier row has this key and other content.
+    pub fn conflicts(&mut self, key: u64, content: u64) -> bool {
+        if self.0.len() < KEYS_MAX {
+            self.0.entry(key).or_insert(content);
         }
+        self.0.get(&key).is_some_and(|&first| first != content)
     }
-
-    /// Counts the duplicates and names the first few.
-    pub fn describe(&self, args: &ImportArgs) -> Option<String> {
-        let kept = match (args.if_absent, &args.expires) {
-            (true, _) => "first",
-            (false, Some(_)) => "last unexpired",
-            (false, None) => "last",
-        };
-        (self.count > 0).then(|| {
-            format!(
-                "{} ({}{}); only the {kept} row with each key is kept",
-                counted(self.count, "duplicate key"),
-                self.examples.join(", "),
-                if self.count > EXAMPLES_MAX as u64 { ", ..." } else { "" },
-            )
-        })
-    }
-
-    /// A note for input with more keys than are remembered.
-    pub fn overflow(&self) -> Option<String> {
-        (self.seen.len() >= KEYS_MAX).then(|| {
-            format!(
-                "note: after the first {}, duplicates that are far apart only count as replaced",
-                counted(KEYS_MAX as u64, "key")
-            )
-        })
-    }
-}
-
-/// How much the input looks like a plain export of a sorted collection that is imported without `--sort`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Resemblance {
-    None,
-    /// Every row fits, and no id repeats.
-    OneItemPerId,
-    /// Reading stopped at an id's second item.
-    RepeatedId,
 }
 
 /// Recognises a plain export of a sorted collection: every row has `sort`, in the order of id hash and then sort key.
 pub struct SortedExport {
     possible: bool,
-    repeated: bool,
     previous: Option<(u64, String)>,
 }
 
 impl SortedExport {
     pub fn new(args: &ImportArgs) -> Self {
-        let possible = args.sort.is_none() && args.format.is_none() && args.generate_ids.is_none();
-        Self { possible, repeated: false, previous: None }
+        let possible = args.sort.is_none()
+            && args.format.is_none()
+            && args.generate_ids.is_none()
+            && !args.replace
+            && !args.if_absent;
+        Self { possible, previous: None }
     }
 
-    pub fn resemblance(&self) -> Resemblance {
-        if self.repeated {
-            Resemblance::RepeatedId
-        } else if self.possible && self.previous.is_some() {
-            Resemblance::OneItemPerId
-        } else {
-            Resemblance::None
-        }
-    }
-
-    /// Fails at the first item that would replace another one of its partition.
+    /// Fails at the second item of a partition, usually before a collection without a sort key is created.
     pub fn check(&mut self, line: u64, item: &Item) -> Result<()> {
         if !self.possible {
             return Ok(());
@@ -107,13 +52,12 @@ impl SortedExport {
             Ok(KeyField::Absent | KeyField::Other(_)) | Err(_) => None,
         };
         self.possible = current > self.previous;
-        if self.possible && current.as_ref().zip(self.previous.as_ref()).is_some_and(|(a, b)| a.0 == b.0) {
-            self.repeated = true;
-            bail!(
-                "line {line}: id {} repeats with another `sort` value, as in an export of a sorted collection",
-                item.key()
-            );
-        }
+        ensure!(
+            !self.possible || current.as_ref().zip(self.previous.as_ref()).is_none_or(|(a, b)| a.0 != b.0),
+            "line {line}: id {} repeats with another `sort` value, as in an export of a sorted collection: import it \
+             with `--sort sort`, into a new or sorted collection",
+            item.key()
+        );
         self.previous = current;
         Ok(())
     }

@@ -6,9 +6,10 @@ use borough_proto::document::{self, DocumentError, KeyField};
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::time::Time;
 
+use super::dynamodb;
 use super::members::{Members, whole_number};
 use super::mongodb::{self, Wrappers};
-use crate::cli::ImportArgs;
+use crate::cli::{Format, ImportArgs};
 use crate::import::rows::{Body, Item, excerpt};
 
 pub const NOT_UTF8: &str =
@@ -23,6 +24,10 @@ pub fn item(
 ) -> Result<Item, String> {
     let text = std::str::from_utf8(row).map_err(|_| NOT_UTF8)?;
     let own_id = document::inspect(row).map_err(|error| explain(text, &error))?.id;
+    if args.format == Some(Format::Dynamodb) {
+        let text = dynamodb::unwrap(text)?;
+        return keyed(&text, Members::parse(&text)?, generated, args);
+    }
     // The common case needs no second look at the fields.
     if let (KeyField::Text(id), None, "id", None, None, None, false) =
         (&own_id, &generated, args.id.as_str(), &args.sort, &args.expires, &args.rename_id, wrappers.convert)
@@ -105,14 +110,7 @@ fn required<'a>(members: &'a Members<'_>, field: &str, flag: &str) -> Result<&'a
                 .to_owned();
         }
         let names: Vec<_> = members.0.iter().take(10).map(|(name, _)| excerpt(name)).collect();
-        let nested = members.0.iter().any(|(_, value)| value.starts_with("[{") || value.starts_with('{'));
-        let hint = if nested && flag == "--id" {
-            ", or extract nested documents first, as with `jq '.NAME[]'`"
-        } else if flag == "--id" {
-            ", or use --generate-ids"
-        } else {
-            ""
-        };
+        let hint = if flag == "--id" { ", or use --generate-ids" } else { "" };
         format!("no field `{field}` (found: {}); name another with {flag}{hint}", names.join(", "))
     })
 }

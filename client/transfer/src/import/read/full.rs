@@ -51,7 +51,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
         match (line, &mut open) {
             (Line::BoroughExport { all, .. }, None) => open = Some(Export { all, ..Export::default() }),
             (
-                Line::Collection { name, options, mut changes, quotas, rules, mut indexes, mut references },
+                Line::Collection { name, options, changes, quotas, rules, indexes, mut references },
                 Some(export),
             ) => {
                 let target = args.collection().unwrap_or(&name).to_owned();
@@ -63,23 +63,18 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
                         args.all || is_first,
                         "line {number}: the file holds several collections: use --all"
                     );
-                    if args.keep_options {
-                        (changes, indexes) = (None, Vec::new());
-                    } else {
-                        sink.indexes.extend(indexes.iter().cloned().map(|index| (target.clone(), index)));
-                        sink.quotas.extend((!quotas.is_empty()).then(|| (target.clone(), quotas)));
-                        sink.rules.extend((!rules.is_empty()).then(|| (target.clone(), rules)));
-                        adapt_references(&mut references, &name, &target, args, sink);
-                        sink.references
-                            .extend((!references.is_empty()).then(|| (target.clone(), references)));
-                    }
-                    sink.start_collection(Destination {
-                        name: target,
+                    let mut destination = Destination {
+                        name: target.clone(),
                         options,
-                        changes,
                         restore: true,
-                        indexes,
-                    })?;
+                        ..Destination::default()
+                    };
+                    if !args.only_documents() {
+                        adapt_references(&mut references, &name, &target, args)?;
+                        sink.references.extend((!references.is_empty()).then_some((target, references)));
+                        destination = Destination { changes, quotas, rules, indexes, ..destination };
+                    }
+                    sink.start_collection(destination)?;
                 }
             }
             (Line::Record(record), Some(export)) if export.collections > 0 => {
@@ -108,7 +103,7 @@ pub fn read(mut lines: Lines<impl BufRead>, args: &ImportArgs, sink: &mut Sink) 
 }
 
 /// Changes the references of the exported collection `name` to those that `target` gets.
-fn adapt_references(references: &mut References, name: &str, target: &str, args: &ImportArgs, sink: &Sink) {
+fn adapt_references(references: &mut References, name: &str, target: &str, args: &ImportArgs) -> Result<()> {
     for (title, reference) in references {
         // A collection that is imported under another name still refers to itself.
         if reference.to == name {
@@ -117,13 +112,15 @@ fn adapt_references(references: &mut References, name: &str, target: &str, args:
             reference.on_delete = None;
             reference.enforce_at_once = false;
         } else if reference.on_delete.is_some() && target != name && !args.verify {
-            sink.note(&format!(
-                "warning: reference {title} of {target} stays enforced, so deletions in {} can change {target} or be \
-                 refused because of it; for a copy to look at, use --no-enforce-references",
+            ensure!(
+                args.enforce_references,
+                "through its reference {title}, deletions in {} would change {target} or be refused because of it. If \
+                 that is right, add --enforce-references. For a copy to look at, add --no-enforce-references",
                 reference.to
-            ));
+            );
         }
     }
+    Ok(())
 }
 
 fn item(Record { id, sort, text, expires_ms, .. }: Record) -> Result<Item, String> {

@@ -16,7 +16,7 @@ const BINARY: &str = "the input is binary data, not JSON or CSV";
 /// The separator, and the line on which the header starts.
 pub fn find(head: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
     let separators: &[u8] = if args.format == Some(Format::Tsv) { b"\t" } else { b",;\t|" };
-    if args.generate_ids.is_some() {
+    if args.generate_ids.is_some() || !args.column_names.is_empty() {
         by_shape(head, separators, args)
     } else {
         with_id(head, separators, args)
@@ -26,8 +26,8 @@ pub fn find(head: &[u8], args: &ImportArgs) -> Result<(u8, u64)> {
 /// A reader with the quoting that the flags and the separator imply.
 pub fn reader<R: BufRead>(input: R, separator: u8, args: &ImportArgs) -> Reader<R> {
     let mut reader = Reader::new(input, separator);
-    reader.escapes = args.escapes;
-    if args.no_quotes || (args.escapes && matches!(separator, b'\t' | b'|')) {
+    reader.escapes = args.has_escapes();
+    if args.no_quotes || (args.has_escapes() && matches!(separator, b'\t' | b'|')) {
         reader.quotes = Quotes::Literal;
     } else if separator == b'\t' && args.format != Some(Format::Csv) {
         reader.quotes = Quotes::Unknown;
@@ -87,7 +87,7 @@ fn with_id(head: &[u8], separators: &[u8], args: &ImportArgs) -> Result<(u8, u64
     );
     let names: Vec<_> = widest.iter().take(COLUMNS_SHOWN).map(|name| excerpt(name)).collect();
     bail!(
-        "read as CSV, the header has no column `{}` (found: {}); name the id column with --id, use --generate-ids if there is none, or remove the rows above the header",
+        "read as CSV, the header has no column `{}` (found: {}); name the id column with --id, use --generate-ids if there is none, remove the rows above the header, or give a table without a header --column-names",
         args.id,
         names.join(", ")
     )
@@ -105,7 +105,9 @@ fn by_shape(head: &[u8], separators: &[u8], args: &ImportArgs) -> Result<(u8, u6
         let mut sizes: Vec<_> = rows.iter().map(|(row, _)| row.fields.len()).collect();
         sizes.sort_unstable();
         let usual = sizes.chunk_by(|a, b| a == b).map(|same| (same.len(), same.first().copied())).max();
-        (usual.filter(|&(_, size)| size > Some(1)).map(|(count, _)| count), separator, rows)
+        let named = args.column_names.len();
+        let fits = |size: Option<usize>| size > Some(1) && (named == 0 || size == Some(named));
+        (usual.filter(|&(_, size)| fits(size)).map(|(count, _)| count), separator, rows)
     });
     // In a tie the comma loses, because it also occurs in text and numbers. A single column is read as plain CSV.
     let (_, separator, rows) = tables
@@ -139,6 +141,6 @@ fn names(row: &Row) -> Vec<String> {
 }
 
 /// "Customers, March 2024" has a space after each comma.
-fn is_prose(row: &Row) -> bool {
+pub fn is_prose(row: &Row) -> bool {
     row.fields.iter().skip(1).all(|field| field.raw.starts_with(b" "))
 }

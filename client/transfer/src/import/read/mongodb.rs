@@ -1,5 +1,6 @@
 //! Replaces the wrappers of MongoDB Extended JSON with plain values. Unknown wrappers stay as they are.
 
+use anyhow::{Result, ensure};
 use base64::Engine as _;
 use jiff::fmt::temporal::Pieces;
 use jiff::{SignedDuration, civil};
@@ -22,34 +23,38 @@ const CONVERTED: [&str; 8] =
 pub struct Wrappers {
     /// Set by `--format mongodb`, or by the first wrapped id: other rows of that export may have plain ids.
     pub convert: bool,
-    warned: Vec<(bool, &'static str)>,
+    /// Whether `--format` says what the input is.
+    is_declared: bool,
+    noted: Vec<&'static str>,
 }
 
 impl Wrappers {
     pub fn new(args: &ImportArgs) -> Self {
-        Self { convert: args.format == Some(Format::Mongodb), warned: Vec::new() }
+        Self {
+            convert: args.format == Some(Format::Mongodb),
+            is_declared: args.format.is_some(),
+            noted: Vec::new(),
+        }
     }
 
-    /// A warning if the document has kept a wrapper that other rows may lose.
-    pub fn check(&mut self, document: &str) -> Option<String> {
-        let (convert, warned) = (self.convert, &mut self.warned);
+    /// Fails for a wrapper that the user may expect to be converted. Returns a note about one that cannot be.
+    pub fn check(&mut self, document: &str) -> Result<Option<String>> {
+        if self.is_declared && !self.convert {
+            return Ok(None);
+        }
         let wrapper = memchr::memchr_iter(b'$', document.as_bytes()).find_map(|start| {
             let (before, rest) = document.split_at(start);
             let first_member = before.strip_suffix('"')?.trim_ascii_end().ends_with('{');
             let name = rest.split_once('"')?.0;
-            CONVERTED
-                .into_iter()
-                .find(|&known| first_member && known == name && !warned.contains(&(convert, known)))
-        })?;
-        if convert {
-            warned.push((true, wrapper));
-            Some(format!("a `{wrapper}` has no certain plain form and stays wrapped, here and in later rows"))
-        } else {
-            warned.extend(CONVERTED.map(|known| (false, known)));
-            Some(format!(
-                "MongoDB's `{wrapper}` is stored as written; `--format mongodb` converts it in every row"
-            ))
-        }
+            CONVERTED.into_iter().find(|&known| first_member && known == name && !self.noted.contains(&known))
+        });
+        let Some(wrapper) = wrapper else { return Ok(None) };
+        ensure!(
+            self.convert,
+            "the row has MongoDB's `{wrapper}`: convert such values with --format mongodb, or keep them with --format json"
+        );
+        self.noted.push(wrapper);
+        Ok(Some(format!("a `{wrapper}` has no certain plain form and stays wrapped, here and in later rows")))
     }
 }
 

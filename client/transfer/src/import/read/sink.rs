@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use borough_proto::http_api::CollectionOptions;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use tokio::sync::mpsc;
@@ -13,9 +13,9 @@ use tokio::sync::mpsc;
 use super::duplicates::{Duplicates, SortedExport};
 use super::ids::{self, Ids};
 use super::mongodb::Wrappers;
-use super::{Findings, fields, wrapped};
+use super::{Findings, dynamodb, fields, wrapped};
 use crate::cli::ImportArgs;
-use crate::export::format::{NamedIndex, Quotas, References, Rules};
+use crate::export::format::References;
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, Destination, Document, Item, Place, RowWindow, Status, counted};
 
@@ -25,6 +25,8 @@ const WINDOW_BYTES_MAX: usize = 16 << 20;
 const WINDOW_SETTLED_MAX: usize = 1000;
 /// A window that can fill one request is sent at this age, so that slow input is not held back.
 const WINDOW_AGE_MAX: Duration = Duration::from_millis(200);
+/// Rows that are searched for DynamoDB's typed values.
+const SEARCHED_ROWS: u64 = 100;
 
 pub struct Sink {
     args: ImportArgs,
@@ -36,20 +38,19 @@ pub struct Sink {
     rows: u64,
     sent_any: bool,
     hasher: RandomState,
-    duplicates: Duplicates,
+    /// Only in a dry run.
+    duplicates: Option<Duplicates>,
     sorted_export: SortedExport,
     ids: Option<Ids>,
     wrappers: Wrappers,
-    /// A warning that the first row seems to wrap the documents. It is shown only if no other row follows.
+    /// How to extract the documents that the first row seems to wrap. It counts only if no other row follows.
     if_alone: Option<String>,
     pub(super) age_max: Duration,
     window: RowWindow,
     keys: HashSet<u64>,
     bytes: usize,
     opened: Instant,
-    pub(super) indexes: Vec<(String, NamedIndex)>,
-    pub(super) quotas: Vec<(String, Quotas)>,
-    pub(super) rules: Vec<(String, Rules)>,
+    collections: Vec<Arc<Destination>>,
     pub(super) references: Vec<(String, References)>,
 }
 
@@ -67,17 +68,12 @@ impl Sink {
             done,
             sender,
             note: Box::new(note),
-            destination: Arc::new(Destination {
-                name,
-                options,
-                changes: None,
-                restore: false,
-                indexes: Vec::new(),
-            }),
+            destination: Arc::new(Destination { name, options, ..Destination::default() }),
             rows: 0,
             sent_any: false,
             hasher: RandomState::new(),
-            duplicates: Duplicates::default(),
+            duplicates: (args.dry_run && !args.replace && !args.if_absent && args.generate_ids.is_none())
+                .then(Duplicates::default),
             sorted_export: SortedExport::new(args),
             ids: args.generate_ids.as_deref().map(Ids::new),
             wrappers: Wrappers::new(args),
@@ -87,9 +83,7 @@ impl Sink {
             keys: HashSet::new(),
             bytes: 0,
             opened: Instant::now(),
-            indexes: Vec::new(),
-            quotas: Vec::new(),
-            rules: Vec::new(),
+            collections: Vec::new(),
             references: Vec::new(),
         }
     }
@@ -102,6 +96,7 @@ impl Sink {
     pub fn start_collection(&mut self, destination: Destination) -> Result<()> {
         self.flush()?;
         self.destination = Arc::new(destination);
+        self.collections.push(Arc::clone(&self.destination));
         self.window.destination = Some(Arc::clone(&self.destination));
         Ok(())
     }
@@ -109,9 +104,15 @@ impl Sink {
     /// Adds a row that is JSON in the input.
     pub fn json(&mut self, line: u64, json: &[u8]) -> Result<()> {
         let id = self.generate_id([json]);
-        // This is only needed with generated ids. Without them, a wrapper is rejected for lacking an id.
-        if id.is_some() && self.rows == 0 && json.len() <= DOCUMENT_BYTES_MAX {
-            self.if_alone = std::str::from_utf8(json).ok().and_then(wrapped::warning);
+        if self.rows < SEARCHED_ROWS
+            && let Ok(text) = std::str::from_utf8(json)
+        {
+            if self.args.format.is_none() {
+                dynamodb::refuse(text).with_context(|| format!("line {line}"))?;
+            }
+            if self.rows == 0 && !dynamodb::is_item(text) {
+                self.if_alone = wrapped::advice(text);
+            }
         }
         self.document(line, Ok(json), id)
     }
@@ -126,8 +127,8 @@ impl Sink {
         let item = json.and_then(|json| fields::item(json, id, &self.args, &mut self.wrappers));
         if let Ok(item) = &item {
             self.sorted_export.check(line, item)?;
-            if let Some(warning) = self.wrappers.check(item.text()) {
-                self.note(&format!("warning: line {line}: {warning}"));
+            if let Some(note) = self.wrappers.check(item.text()).with_context(|| format!("line {line}"))? {
+                self.note(&format!("note: line {line}: {note}"));
             }
         }
         self.row(line, item)
@@ -135,7 +136,11 @@ impl Sink {
 
     /// Rejects a row at once, because skipping the rest of it may take long.
     pub fn oversized(&mut self, line: u64) -> Result<()> {
-        self.row(line, Err(format!("the document is too large; the limit is {DOCUMENT_BYTES_MAX} bytes")))?;
+        let advice = if self.rows == 0 { wrapped::GENERAL_ADVICE } else { "" };
+        self.row(
+            line,
+            Err(format!("the document is too large; the limit is {DOCUMENT_BYTES_MAX} bytes{advice}")),
+        )?;
         self.flush()
     }
 
@@ -148,11 +153,17 @@ impl Sink {
         };
         let key_hash = self.hasher.hash_one((&self.destination.name, &item.id, &item.sort));
         let in_window = self.keys.contains(&key_hash);
-        if self.ids.is_none() {
-            self.duplicates.add(key_hash, in_window, line, &item);
-        }
         if has_expired(&item) {
             return self.settle(place, Status::Expired);
+        }
+        if let Some(duplicates) = &mut self.duplicates
+            && duplicates.conflicts(key_hash, self.hasher.hash_one(item.text()))
+        {
+            let reason = format!(
+                "{} has different content in an earlier row; --replace keeps the last row",
+                item.key()
+            );
+            return self.settle(place, Status::Conflict(reason));
         }
         if self.done.contains(place.row) {
             return Ok(());
@@ -193,28 +204,26 @@ impl Sink {
 
     /// Ends the input. `result` says whether it could be read to its end.
     pub fn finish(mut self, result: Result<()>) -> Findings {
+        let result = result.and_then(|()| self.check_lone_row());
         let result = self.flush_last(result);
-        self.if_alone
-            .iter()
-            .filter(|_| self.rows == 1 && result.is_ok())
-            .for_each(|warning| self.note(warning));
-        self.duplicates.overflow().iter().for_each(|note| self.note(note));
         if self.ids.as_ref().is_some_and(Ids::is_full) {
             self.note(&format!(
                 "note: after the first {}, generated ids also depend on a row's position",
                 counted(ids::ROWS_MAX as u64, "distinct row")
             ));
         }
-        Findings {
-            result,
-            duplicates: self.duplicates.describe(&self.args).filter(|_| self.sent_any),
-            sorted_export: self.sorted_export.resemblance(),
-            full_export: self.destination.restore,
-            indexes: self.indexes,
-            quotas: self.quotas,
-            rules: self.rules,
-            references: self.references,
+        Findings { result, collections: self.collections, references: self.references }
+    }
+
+    /// A wrapper has no id and is rejected. With a generated id, it would become the only document.
+    fn check_lone_row(&self) -> Result<()> {
+        let Some(advice) = self.if_alone.as_ref().filter(|_| self.rows == 1) else { return Ok(()) };
+        if matches!(self.window.settled.as_slice(), [(_, Status::Rejected(_))]) {
+            self.note(&format!("note: {advice}"));
+        } else if self.ids.is_some() && self.args.format.is_none() {
+            bail!("{advice}. To store the whole input as one document, add --format json");
         }
+        Ok(())
     }
 
     /// Sends the last window, unless the input proved unreadable before anything was sent.
@@ -223,8 +232,7 @@ impl Sink {
             return result;
         }
         if !self.sent_any && self.rows == 0 && !self.args.all {
-            self.note("warning: the input has no rows");
-            // As released: a script that copies an empty collection expects the copy to exist.
+            // A script that copies an empty collection expects the copy to exist.
             self.window.destination = Some(Arc::clone(&self.destination));
         }
         self.flush()?;

@@ -1,20 +1,19 @@
 //! Reads CSV and TSV tables: types the columns, then turns each row into a JSON object.
 
-use std::cell::Cell;
 use std::collections::{HashSet, VecDeque};
 use std::io::BufRead;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
-use super::columns::{Column, Dialect, Points, Role, Source};
+use super::columns::{Column, Dialect, Fault, Points, Role, Source};
 use super::csv::{Field, Reader, Row};
 use super::decode::BOM;
 use super::detect::is_column_name;
 use super::fields::NOT_UTF8;
 use super::header::{self, COLUMNS_SHOWN};
-use super::members::Members;
+use super::members::{Members, quote};
 use super::sink::Sink;
-use super::{escapes, numbers};
+use super::{escapes, first_row, numbers};
 use crate::cli::{ColumnType, DecimalMark, ImportArgs};
 use crate::import::rows::{counted, excerpt};
 use crate::import::schema::Schema;
@@ -38,37 +37,54 @@ pub fn read(
         "the input is a tar archive: pipe it through `tar -xO`"
     );
     let (separator, line) = header::find(head, args)?;
-    sink.note(&format!("format: CSV separated by {:?}, header on line {line}", char::from(separator)));
+    let has_header = args.header || args.column_names.is_empty();
+    let place = if has_header { format!("header on line {line}") } else { "no header".to_owned() };
+    sink.note(&format!("format: CSV separated by {:?}, {place}", char::from(separator)));
     let mut reader = header::reader(input, separator, args);
     reader.blank_rows = true;
-    let is_end =
-        |row: &Row| args.escapes && matches!(row.fields.as_slice(), [field] if field.raw == escapes::END);
+    let is_end = |row: &Row| {
+        args.has_escapes() && matches!(row.fields.as_slice(), [field] if field.raw == escapes::END)
+    };
     let mut rows =
         std::iter::from_fn(|| reader.next().transpose()).filter(|row| !row.as_ref().is_ok_and(is_end)).fuse();
-    let mut skipped = 0;
-    let header = loop {
-        let row = rows.next().context("the table has no header")??;
-        if row.line >= line {
-            break row;
+    // Without the id column's exact name to go by, a row of data can be taken for a title or for the header.
+    let is_guess = |header: &Row| {
+        let names_id = args.generate_ids.is_none()
+            && header.fields.iter().any(|field| field.value() == args.id.as_bytes());
+        !args.header && args.column_names.is_empty() && !names_id
+    };
+    let mut header = Row { line: 1, fields: Vec::new(), bytes: 0 };
+    let mut above = None;
+    if has_header {
+        header = rows.next().context("the table has no header")??;
+        while header.line < line {
+            above = Some(std::mem::replace(&mut header, rows.next().context("the table has no header")??));
         }
-        skipped += u64::from(row.width() > 0);
-    };
-    let mut table = Table::new(header, separator, args, schema)?;
-    if !table.keyed {
-        table.check_guessed_header(skipped, sink);
     }
-    // A database writes no blank rows, so there a row of empty values is a record. Elsewhere it may be one.
-    let (width, exact, doubtful) = (table.columns.len(), table.dialect.is_exact(), Cell::new(0));
-    let is_skipped = |row: &Row| {
-        let (blank, whole) = (row.width() == 0, row.fields.len() >= width);
-        doubtful.set(doubtful.get() + u64::from(blank && whole && !exact));
-        blank && !(whole && exact)
-    };
+    let is_guess = is_guess(&header);
+    if let Some(above) = above.filter(|above| is_guess && args.generate_ids.is_some() && above.width() > 1) {
+        ensure!(
+            header::is_prose(&above),
+            "line {}: this row has fewer columns than the table below it; if it is a title, add --header to skip it",
+            above.line
+        );
+    }
+    if !args.column_names.is_empty() {
+        let field = |name: &String| Field { raw: name.trim().as_bytes().to_vec(), quoted: false };
+        header.fields = args.column_names.iter().map(field).collect();
+    }
+    let mut table = Table::new(header, separator, args, schema)?;
+    // A database writes no blank rows, so there a row of empty values is a record.
+    let (width, exact) = (table.columns.len(), table.dialect.is_exact());
+    let is_skipped = |row: &Row| row.width() == 0 && !(row.fields.len() >= width && exact);
     let mut rows = rows.filter(|row| !row.as_ref().is_ok_and(is_skipped));
     let mut ahead = VecDeque::new();
     look_ahead(&mut ahead, &mut rows);
     if let Some(damage) = ahead.pop_back_if(|row| row.is_err()) {
         damage?;
+    }
+    if is_guess {
+        table.check_header(&ahead)?;
     }
     table.infer_all(&ahead, sink);
     while let Some(mut row) = ahead.pop_front().or_else(|| rows.next()).transpose()? {
@@ -80,14 +96,12 @@ pub fn read(
             row = ahead.pop_front().context("the sample is empty")??;
         }
         let id = sink.generate_id(table.content(&row));
-        let json = table.document(&row, sink);
+        let json = match table.document(&row, sink) {
+            Ok(json) => Ok(json),
+            Err(Fault::Row(reason)) => Err(reason),
+            Err(Fault::Ambiguous(question)) => bail!("line {}: {question}", row.line),
+        };
         sink.document(row.line, json.as_ref().map(String::as_bytes).map_err(String::clone), id)?;
-    }
-    if !table.keyed && doubtful.get() > 0 {
-        sink.note(&format!(
-            "warning: skipped {} in which every field is empty",
-            counted(doubtful.get(), "row")
-        ));
     }
     Ok(())
 }
@@ -123,7 +137,7 @@ pub fn read_json_column(input: impl BufRead, sink: &mut Sink) -> Result<()> {
     Ok(())
 }
 
-struct Table<'a> {
+struct Table {
     header: Row,
     columns: Vec<Column>,
     dialect: Dialect,
@@ -132,19 +146,17 @@ struct Table<'a> {
     /// That column, or else the first.
     id: usize,
     points: Points,
-    warned_total: bool,
-    args: &'a ImportArgs,
-    schema: &'a Schema,
 }
 
-impl<'a> Table<'a> {
-    fn new(mut header: Row, separator: u8, args: &'a ImportArgs, schema: &'a Schema) -> Result<Self> {
+impl Table {
+    fn new(mut header: Row, separator: u8, args: &ImportArgs, schema: &Schema) -> Result<Self> {
         let dialect = Dialect {
             null: args.null.clone(),
             decimal: args.decimal,
             escapes: args.escapes,
             like_dump: args.no_quotes || matches!(separator, b'\t' | b'|'),
             semicolons: separator == b';',
+            padded: header.fields.iter().any(|field| field.value().len() < field.raw.len()),
         };
         header.fields.truncate(header.width());
         let (mut columns, mut names) = (Vec::new(), HashSet::new());
@@ -155,7 +167,7 @@ impl<'a> Table<'a> {
             };
             ensure!(
                 names.insert(name.clone()),
-                "line {}: two columns are named `{}`",
+                "line {}: two columns are named `{}`; if the table has no header, name its columns with --column-names",
                 header.line,
                 excerpt(&name)
             );
@@ -166,17 +178,7 @@ impl<'a> Table<'a> {
             keyed || args.rename_id.is_some() || !names.contains("id"),
             "--generate-ids: the table has a column `id`; keep it under another name with --rename-id NAME"
         );
-        let mut table = Self {
-            header,
-            columns,
-            dialect,
-            keyed,
-            id: 0,
-            points: Points::Unknown,
-            warned_total: false,
-            args,
-            schema,
-        };
+        let mut table = Self { header, columns, dialect, keyed, id: 0, points: Points::Unknown };
         for (name, flag, role) in
             [(&args.expires, "--expires", Role::Expiry), (&args.sort, "--sort", Role::Key)]
         {
@@ -190,34 +192,41 @@ impl<'a> Table<'a> {
             id.name.clone_from(&args.id);
             table.id = index;
         }
-        // In an index, a dot leads into a nested field, which no column is.
-        for column in table.columns.iter_mut().filter(|column| !column.name.contains('.')) {
-            if let Some(&kind) = schema.indexed.get(field_name(column, args)) {
+        for column in &mut table.columns {
+            let name = field_name(column, args);
+            // In an index, a bare dot leads into a nested field, which no column is.
+            let path = if name.contains('.') { format!(".[{}]", quote(name)) } else { name.to_owned() };
+            if let Some(&kind) = schema.indexed.get(&path) {
                 (column.kind, column.source) = (kind, Source::Index);
+            } else if let Some(kind) = schema.stored.get(name).copied().flatten() {
+                (column.kind, column.is_stored) = (kind, true);
             }
         }
         for (name, kind) in &args.columns {
             let column = table.column(name, "--columns")?.1;
             (column.kind, column.source) = (*kind, Source::Flag);
         }
+        for column in
+            table.columns.iter().filter(|column| column.source != Source::Flag && column.role != Role::Key)
+        {
+            check_name(column, args, schema)?;
+        }
         Ok(table)
     }
 
-    /// Without an id column to look for, a row of data can be taken for a title or for the header.
-    fn check_guessed_header(&self, skipped: u64, sink: &Sink) {
-        let line = self.header.line;
-        if skipped > 0 {
-            sink.note(&format!(
-                "warning: skipped {} above the header on line {line}",
-                counted(skipped, "row")
-            ));
-        }
-        if let Some(column) = self.columns.iter().find(|column| numbers::plain(&column.name).is_some()) {
-            sink.note(&format!(
-                "warning: line {line}: a column is named `{}`; if this row is data, add a header above it",
-                excerpt(&column.name)
-            ));
-        }
+    /// Fails if the header looks like one of the rows below it.
+    fn check_header(&self, sample: &Sample) -> Result<()> {
+        let names =
+            self.header.fields.iter().map(|field| std::str::from_utf8(field.value()).unwrap_or_default());
+        let columns: Vec<_> =
+            names.zip(self.values(sample, &Vec::from_iter(0..self.columns.len()))).collect();
+        let Some(value) = first_row::value_among(&columns) else { return Ok(()) };
+        bail!(
+            "line {}: `{}` looks like data, not like a column's name. If the table has no header, name its columns \
+             with --column-names NAME,NAME. If this is the header, add --header",
+            self.header.line,
+            excerpt(value)
+        )
     }
 
     /// What a generated id is derived from: the names and the values as they are written.
@@ -255,17 +264,6 @@ impl<'a> Table<'a> {
         let mut shown: Vec<_> = typed.by_ref().take(COLUMNS_SHOWN).map(Column::describe).collect();
         shown.extend(typed.next().map(|_| "...".to_owned()));
         sink.note(&format!("columns: {}", shown.join(",")));
-        if let Some(column) = self.columns.iter().find(|column| column.name.contains('.')) {
-            sink.note(&format!(
-                "warning: column names with a dot, such as `{}`, do not become nested fields, and indexes and \
-                 queries cannot use them; rename such columns",
-                excerpt(&column.name)
-            ));
-        }
-        for column in &self.columns {
-            self.check_name(column, sink);
-            self.check_type(column, sink);
-        }
     }
 
     /// The columns whose first value is in this row.
@@ -287,38 +285,6 @@ impl<'a> Table<'a> {
             let Some(column) = self.columns.get_mut(index) else { continue };
             column.infer(values, self.points);
             sink.note(&format!("column that was empty so far: {}", column.describe()));
-            self.columns.get(index).into_iter().for_each(|column| self.check_type(column, sink));
-        }
-    }
-
-    /// Warns of a column that misses an indexed or stored field by letter case.
-    fn check_name(&self, column: &Column, sink: &Sink) {
-        let name = field_name(column, self.args);
-        let mut fields = self.schema.indexed.keys().chain(self.schema.stored.keys());
-        if !fields.clone().any(|field| field == name)
-            && let Some(field) = fields.find(|field| field.eq_ignore_ascii_case(name))
-        {
-            sink.note(&format!(
-                "warning: column `{}` is not the collection's field `{}`, because letter case counts",
-                excerpt(name),
-                excerpt(field)
-            ));
-        }
-    }
-
-    /// Warns of an inferred type that would give the collection two types in one field.
-    fn check_type(&self, column: &Column, sink: &Sink) {
-        let stored = self.schema.stored.get(field_name(column, self.args)).copied().flatten();
-        // A listing shows the key as a string, whatever was imported.
-        if let Some(stored) = stored.filter(|&stored| stored != column.kind)
-            && column.source == Source::Sample
-            && column.role != Role::Key
-        {
-            sink.note(&format!(
-                "warning: read the column as {}, but stored documents have another type; `--columns {}` matches them",
-                column.describe(),
-                column.describe_as(stored)
-            ));
         }
     }
 
@@ -373,29 +339,40 @@ impl<'a> Table<'a> {
             .any(|word| self.id_of(row).eq_ignore_ascii_case(word.as_bytes()))
     }
 
-    fn document(&mut self, row: &Row, sink: &Sink) -> Result<String, String> {
+    fn document(&mut self, row: &Row, sink: &Sink) -> Result<String, Fault> {
         self.check(row)?;
-        if let Some(column) = self.columns.get(self.id).filter(|_| self.is_total(row)) {
-            if column.kind == ColumnType::Number {
-                let text = column.describe_as(ColumnType::Text);
-                return Err(format!("this looks like a totals row; to import it, use `--columns {text}`"));
-            }
-            if column.source != Source::Flag && !std::mem::replace(&mut self.warned_total, true) {
-                sink.note(&format!(
-                    "warning: line {}: this looks like a totals row, but is read as data",
-                    row.line
-                ));
-            }
+        if let Some(column) = self.columns.get(self.id).filter(|_| self.is_total(row))
+            && (column.source != Source::Flag || column.kind == ColumnType::Number)
+        {
+            let text = column.describe_as(ColumnType::Text);
+            return Err(format!("this looks like a totals row; to import it, use `--columns {text}`").into());
         }
         let mut members = Members::default();
         for (column, field) in self.columns.iter_mut().zip(&row.fields) {
-            let warn = |warning: String| sink.note(&format!("warning: line {}: {warning}", row.line));
-            if let Some(json) = column.json(field, warn)? {
+            let note = |note: String| sink.note(&format!("note: line {}: {note}", row.line));
+            if let Some(json) = column.json(field, note)? {
                 members.0.push((column.name.as_str().into(), json.into()));
             }
         }
         Ok(members.to_json())
     }
+}
+
+/// Fails for a column that misses an indexed or stored field by letter case.
+fn check_name(column: &Column, args: &ImportArgs, schema: &Schema) -> Result<()> {
+    let name = field_name(column, args);
+    let mut fields = schema.indexed.keys().chain(schema.stored.keys());
+    if !fields.clone().any(|field| field == name)
+        && let Some(field) = fields.find(|field| field.eq_ignore_ascii_case(name))
+    {
+        bail!(
+            "column `{}` is not the collection's field `{}`, because letter case counts. Rename the column, or \
+             declare it with --columns to store it as a field of its own",
+            excerpt(name),
+            excerpt(field)
+        );
+    }
+    Ok(())
 }
 
 /// The name under which a column is stored.

@@ -12,6 +12,7 @@ use super::*;
 use crate::import::progress::RowSet;
 use crate::import::rows::{Body, RowWindow, Status};
 
+mod shapes;
 mod values;
 
 #[derive(Parser)]
@@ -159,7 +160,7 @@ fn characters_and_escapes_survive_buffer_boundaries() {
 fn ndjson_is_stored_as_written() {
     let lines =
         ["{\"id\": 1,\r\"x\":1.00}", r#"{ "id":"a\u0062" }"#, r#"{"id":2,"at":{"$oid":"f"}}"#, r#"{"ID":3}"#];
-    assert_eq!(documents(lines.join("\n  "), ""), lines);
+    assert_eq!(documents(lines.join("\n  "), "--format ndjson"), lines);
 }
 
 #[test]
@@ -250,17 +251,15 @@ fn csv_values_get_a_type_only_when_it_is_certain() {
     assert_eq!(found, [r#"{"id":1,"a":" 5","b":[1],"c":true}"#, r#"{"id":2,"a":"\\N","b":null}"#]);
     assert!(errors[0].1.contains("b:json"), "{errors:?}");
     let sample: String = (0..1000).map(|id| format!("{id},5\n")).collect();
-    assert_eq!(documents(format!("id,zip\n{sample}x,007"), "")[1000], r#"{"id":"x","zip":"007"}"#);
+    let late = format!("id,zip\n{sample}1000,007");
+    let (found, errors) = rows(&late, "");
+    assert!(found.len() == 1000 && errors[0].1.contains("--columns zip:text"), "{errors:?}");
+    assert_eq!(documents(&late, "--columns zip:text")[1000], r#"{"id":1000,"zip":"007"}"#);
 }
 
 #[test]
-fn a_key_like_7_0_in_a_text_column_stays_text_with_a_warning() {
-    let warnings = |text: &str, flags: &str| {
-        let (_, notes) = findings(text, &arguments(&format!("c - {flags}")));
-        notes.into_iter().filter(|note| note.contains("the key is")).collect::<Vec<_>>()
-    };
+fn a_key_like_7_0_in_a_text_column_needs_a_declared_type() {
     let mixed = "id,name\n7.0,a\n8.0,c\nA9,b";
-    assert_eq!(documents(mixed, "")[0], r#"{"id":"7.0","name":"a"}"#);
     for (text, flags, key, column) in [
         (mixed, "", "7.0", "id"),
         ("id\nA\nB\n7.00", "", "7.00", "id"),
@@ -268,18 +267,12 @@ fn a_key_like_7_0_in_a_text_column_stays_text_with_a_warning() {
         ("id;n\n1.000;a", "", "1.000", "id"),
         ("id\n9007199254740993.0", "", "9007199254740993.0", "id"),
     ] {
-        let [warning] = warnings(text, flags).try_into().unwrap();
-        assert!(warning.contains(&format!("the key is {key:?}")), "{warning}");
-        assert!(warning.contains(&format!("--columns {column}:number")), "{warning}");
+        let error = failure(text, flags);
+        assert!(error.contains(&format!("the key can be {key:?}")), "{error}");
+        assert!(error.contains(&format!("--columns {column}:number")), "{error}");
     }
-    for (text, flags) in [
-        (mixed, "--columns id:text"),
-        (mixed, "--columns id:number"),
-        ("id\n7.0\n8", ""),
-        ("id,n\n7,7.0\n7.5,x\nv1.0,y", ""),
-    ] {
-        assert!(warnings(text, flags).is_empty(), "{text:?} {flags}");
-    }
+    assert_eq!(documents("id,n\n7,7.0\n7.5,x\nv1.0,y", "").len(), 3);
+    assert_eq!(documents(mixed, "--columns id:text")[0], r#"{"id":"7.0","name":"a"}"#);
     assert_eq!(rows(mixed, "--columns id:number").0, [r#"{"id":7,"name":"a"}"#, r#"{"id":8,"name":"c"}"#]);
 }
 

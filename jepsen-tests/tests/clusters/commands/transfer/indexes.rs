@@ -25,10 +25,10 @@ pub async fn types(http: &Http) -> Result<()> {
     borough(http, "import shops -", "id,zip,floor\n1,01234,B\n", 0).await?;
     borough(http, "index create shops byZip --field zip --field open:boolean --wait", "", 0).await?;
     let rows = "id,zip,open,floor\n2,10001,t,1\n3,94107,maybe,2\n";
-    borough(http, "import shops -", rows, 1).await?.says("comes from an index")?.says("floor:text")?;
+    borough(http, "import shops -", rows, 1).await?.says("comes from an index")?;
     check_eq!(
         http.document("/v1/shops/2").await?,
-        Some(json!({"id": 2, "zip": "10001", "open": true, "floor": 1}))
+        Some(json!({"id": 2, "zip": "10001", "open": true, "floor": "1"}))
     );
     borough(http, "import shops - --verify", rows, 1).await?.says("1 equal")?;
     Ok(())
@@ -57,7 +57,8 @@ pub async fn input_order(http: &Http) -> Result<()> {
                 model.insert(id, (seat, name));
             }
         }
-        let import = borough(http, "import desks - --batch 5", &text, i32::from(rejected > 0)).await;
+        let import =
+            borough(http, "import desks - --replace --batch 5", &text, i32::from(rejected > 0)).await;
         import
             .and_then(|printed| printed.says(&format!(", {rejected} rejected")))
             .with_context(|| format!("seed {seed}"))?;
@@ -85,14 +86,14 @@ pub async fn without_admin(cluster: &Cluster) -> Result<()> {
     borough(http, "import seats -", &seats(1), 0).await?;
     borough(http, "index create seats bySeat --field seat --unique --wait", "", 0).await?;
 
+    borough(&router.http, &format!("import seats - --token {WRITER}"), &seats(0), 1)
+        .await?
+        .says("`read` right")?;
     // Each row takes the seat that the row before it frees.
-    let import = format!("import seats - --token {WRITER}");
+    let import = format!("import seats - --replace --token {WRITER}");
     borough(&router.http, &import, &seats(0), 0).await?.says("20 replaced")?;
     borough(http, "import seats - --verify", &seats(0), 0).await?;
-    borough(&router.http, &import, "id,seat\na,s0\nb,free\n", 1)
-        .await?
-        .says("may not be the first")?
-        .says("1 created")?;
+    borough(&router.http, &import, "id,seat\na,s0\nb,free\n", 1).await?.says("1 created")?;
     borough(&router.http, &import, "id,seat\nc,7\n", 1).await?.says("--columns")?;
     let rivals = (0..10).fold("id,seat\n".to_owned(), |text, n| format!("{text}r{n},last\n"));
     borough(&router.http, &format!("{import} --batch 1 --concurrency 1"), &rivals, 1).await?;

@@ -101,8 +101,11 @@ mod long {
         let http = cluster.http();
         for format @ [name, ..] in FORMATS {
             // Only reading depends on the format, so two of them are enough to cover sending.
-            let flags: &[&str] =
-                if matches!(name, "array" | "gzip") { &["--router", http.base()] } else { &["--dry-run"] };
+            let flags: &[&str] = if matches!(name, "array" | "gzip") {
+                &["--replace", "--router", http.base()]
+            } else {
+                &["--dry-run"]
+            };
             let (_, peak) = import(format, 128 << 10, 8, flags)?;
             ensure!(peak < 400, "{name}: {peak} MiB");
         }

@@ -40,10 +40,13 @@ pub async fn any_order(http: &Http) -> Result<()> {
         borough(http, "import --all - --verify", &export, 0).await?.says("7 equal")?;
         check_eq!(borough(http, &format!("apply --dump --prefix {prefix}"), "", 0).await?.out, SCHEMA);
     }
-    let alone = borough(http, "import lone-notes -", &notes.replace("src-orgs", "lone-orgs"), 0).await?;
-    alone.says("borough reference create lone-notes org --field 'id' --to lone-orgs --on-delete cascade")?;
+    let alone = notes.replace("src-orgs", "lone-orgs").replace("src-notes", "lone-notes");
+    borough(http, "import lone-notes -", &alone, 1).await?.says("import lone-orgs and repeat")?;
+    borough(http, "import lone-orgs -", "{\"id\":\"o\"}", 0).await?;
+    borough(http, "import lone-notes -", &alone, 0).await?.says("6 already present")?;
 
-    borough(http, "import renamed-notes -", &notes, 0).await?.says("org of renamed-notes stays enforced")?;
+    borough(http, "import renamed-notes -", &notes, 1).await?.says("--no-enforce-references")?;
+    borough(http, "import renamed-notes - --enforce-references", &notes, 0).await?;
     borough(http, "collection delete renamed-notes --yes", "", 0).await?;
     borough(http, "import copied-notes - --no-enforce-references", &notes, 0).await?;
     for (name, on_delete) in [("org", Value::Null), ("up", json!("restrict"))] {

@@ -116,8 +116,8 @@ pub async fn random_collections(http: &Http) -> Result<()> {
         client.admin().delete_collection(name).await?;
     }
     // First into missing collections, then over existing documents.
-    for _ in 0..2 {
-        borough(http, "import --all -", &backup, 0).await?;
+    for import in ["import --all -", "import --all -", "import --all - --replace"] {
+        borough(http, import, &backup, 0).await?;
         for (before, name, documents) in &collections {
             check_eq!(observe(http, &client, name, documents).await?, *before, "{name}");
         }

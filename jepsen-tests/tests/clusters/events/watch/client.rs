@@ -69,7 +69,7 @@ pub async fn commands(http: &Http) -> Result<()> {
     check_eq!(json!([copy["changes"]["images"], copy["defaultTtl"]]), json!(["both", "3600s"]));
 
     run("collection changes notes --off", 0).await?;
-    borough(http, "import notes - --verify", &export, 1).await?.says("changes option")?;
+    borough(http, "import notes - --verify", &export, 1).await?.says("has changes = null")?;
     run(&watch, 1).await?.says("borough collection changes notes after")?;
     run("collection changes notes after", 0).await?;
     run(&watch, 1).await?.says("to start over, delete")?;

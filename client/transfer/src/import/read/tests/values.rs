@@ -8,14 +8,15 @@ use super::super::ids::Ids;
 use super::*;
 use crate::cli::ColumnType;
 
-/// The JSON of the field `v` in each document, and all warnings and errors.
+/// The JSON of the field `v` in each document, and all notes and errors.
 fn column_in(schema: &Schema, text: &str, flags: &str) -> (Vec<String>, String) {
     let args = arguments(&format!("c - {flags}"));
     let (sender, mut receiver) = mpsc::channel(1000);
     let (note, notes) = std::sync::mpsc::channel();
     let sink = Sink::new(&args, RowSet::default(), sender, move |text| note.send(text.to_owned()).unwrap());
-    read(Box::new(Cursor::new(text.to_owned())), &args, schema, sink).result.unwrap();
-    let mut messages: Vec<_> = notes.try_iter().filter(|note| note.starts_with("warning")).collect();
+    let result = read(Box::new(Cursor::new(text.to_owned())), &args, schema, sink).result;
+    let mut messages: Vec<_> = notes.try_iter().filter(|note| note.starts_with("note")).collect();
+    messages.extend(result.err().map(|error| format!("stopped: {error:#}")));
     let mut values = Vec::new();
     while let Ok(window) = receiver.try_recv() {
         for document in window.documents {
@@ -67,13 +68,13 @@ fn a_point_that_may_separate_thousands_is_never_read_silently() {
         check(&text, "", r#""12" "1.500""#, both);
         check(&text, "--decimal comma", "12 1500", "");
     }
-    check("id,v\n1,12\n2,1.500", "", "12 1.500", "was read as a decimal point");
+    check("id,v\n1,12\n2,1.500", "", "", "can be a decimal point");
     check("id,v\n1,12\n2,1.500", "--decimal point", "12 1.500", "");
     check("id,x,v\n1,0.25,1.500", "", "1.500", "");
     check("id;v\n1;0.125\n2;1.500", "", "0.125 1.500", "");
     let sample: String = (0..1000).map(|id| format!("{id};5\n")).collect();
     let (values, messages) = column_in(&Schema::default(), &format!("id;v\n{sample}1000;1.500"), "");
-    assert!(values[1000] == r#""1.500""# && messages.contains(both), "{messages}");
+    assert!(values.len() == 1000 && messages.contains(both), "{messages}");
     assert_eq!(documents("id\n1.000\n1.001", "--decimal comma"), [r#"{"id":1000}"#, r#"{"id":1001}"#]);
 }
 
@@ -98,7 +99,7 @@ fn grouped_numbers_stay_text_until_the_decimal_mark_is_given() {
 }
 
 #[test]
-fn amounts_and_dates_that_stay_text_draw_a_warning() {
+fn amounts_and_dates_that_stay_text_are_named() {
     for (values, message) in [
         (["$5", "12 kg", "7%", "(20.25)", "20.25-", "1,50 €", "１２．５"].as_slice(), "is text because"),
         (&["31/01/2024", "1/31/2024 10:00", "31.01.2024", "31 Jan 2024", "2024/01/31"], "YYYY-MM-DD"),
@@ -109,7 +110,8 @@ fn amounts_and_dates_that_stay_text_draw_a_warning() {
             check(&table(&[value]), "--columns v:text", &members::quote(value), "");
         }
     }
-    check("x,v\na,1\nTotal,1", "--generate-ids", "1 1", "totals row");
+    check("x,v\na,1\nTotal,1", "--generate-ids", "1", "totals row");
+    check("x,v\na,1\nTotal,1", "--generate-ids --columns x:text", "1 1", "");
 }
 
 #[test]
@@ -127,11 +129,12 @@ fn a_column_is_typed_where_its_values_begin() {
 }
 
 #[test]
-fn backslash_escapes_are_decoded_on_request_and_reported_otherwise() {
+fn backslash_escapes_are_decoded_or_kept_only_on_request() {
     let text = table(&[r"C:\\new", r"a\tb\r\nc", r"\N", r"\\N", " \"x ", "", "a\\\tb\r\\\nc"]) + "\\.\n";
     check(&text, "--escapes", r#""C:\\new" "a\tb\r\nc" null "\\N" " \"x " "" "a\tb\r\nc""#, "");
-    check(&table(&[r"C:\\new"]), r"--no-quotes --null \N", r#""C:\\\\new""#, "--escapes");
-    check("id,v\n1,\\N", "", r#""\\N""#, "--null");
+    check(&table(&[r"C:\\new"]), r"--no-quotes --null \N", "", "--escapes");
+    check(&table(&[r"C:\\new"]), "--escapes=false", r#""C:\\\\new""#, "");
+    check("id,v\n1,\\N", "", "", "--null");
     check(&table(&[r"C:\Users"]), "", r#""C:\\Users""#, "");
     check(&table(&[r"C:\Users"]), "--escapes", "", "unknown escape");
     check("id,v\n1,\"a\\\",b\"\n2,\\N\n3,\"c\\\\\"", "--escapes", r#""a\",b" null "c\\""#, "");
@@ -139,7 +142,7 @@ fn backslash_escapes_are_decoded_on_request_and_reported_otherwise() {
 }
 
 #[test]
-fn indexes_decide_types_and_stored_documents_draw_a_warning() {
+fn indexes_and_stored_documents_decide_types() {
     let indexed =
         |field: &str, kind| Schema { indexed: [(field.to_owned(), kind)].into(), ..Schema::default() };
     check_in(&indexed("v", ColumnType::Text), &table(&["10001"]), "", r#""10001""#, "");
@@ -148,23 +151,36 @@ fn indexes_decide_types_and_stored_documents_draw_a_warning() {
     check_in(&indexed("v", ColumnType::Number), &table(&["2", "n/a"]), "", "2", "comes from an index");
     check_in(&indexed("v", ColumnType::Number), "id;v\n1;1.500", "", "", "--decimal comma");
     check_in(&indexed("v", ColumnType::Text), "k,id\na,7", "--id k --rename-id v", r#""7""#, "");
-    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "", "7", "field `V`");
+    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "", "", "field `V`");
+    check_in(&indexed("V", ColumnType::Text), &table(&["7"]), "--columns v:number", "7", "");
     let mut schema = Schema::default();
     schema.add_stored(r#"{"id":"1","v":"01234"}"#);
     schema.add_stored(r#"{"v":null}"#);
-    check_in(&schema, &table(&["10001"]), "", "10001", "`--columns v:text` matches them");
+    check_in(&schema, &table(&["10001"]), "", r#""10001""#, "");
+    check_in(&schema, &table(&["1,5"]), "--decimal comma", "", "can be text or a number");
     schema.add_stored(r#"{"v":true}"#);
     check_in(&schema, &table(&["10001"]), "", "10001", "");
-    check("id,address.city\n1,Oslo", "", "", "`address.city`");
+    schema = Schema::default();
+    schema.add_stored(r#"{"v":10001}"#);
+    check_in(&schema, &table(&["02134", "7"]), "", "7", "comes from stored documents");
+    check_in(&schema, &table(&["02134"]), "--columns v:text", r#""02134""#, "");
+    check("id,address.city\n1,Oslo", "", "", "");
 }
 
 #[test]
-fn rows_of_a_mongodb_export_are_converted_alike_or_draw_a_warning() {
+fn text_keeps_its_spaces_unless_the_header_is_padded_too() {
+    check("id,v\n1, a \n 2 ,b", "", r#"" a " "b""#, "");
+    check("id, v\n1, a ", "", r#""a""#, "");
+    check("id,v\n1, 5 ", "", "5", "");
+}
+
+#[test]
+fn rows_of_a_mongodb_export_are_converted_alike_or_refused() {
     let (wrapped, plain) = (r#"{"$numberInt":"1"}"#, "1");
     let [object, text] =
         [r#"{"$oid":"5f"}"#, r#""admin""#].map(|id| format!("{{\"_id\":{id},\"v\":{wrapped}}}\n"));
     check(&format!("{object}{text}"), "--id _id", &format!("{plain} {plain}"), "");
-    check(&format!("{text}{object}"), "--id _id", &format!("{wrapped} {plain}"), "--format mongodb");
+    check(&format!("{text}{object}"), "--id _id", "", "--format mongodb");
     check(r#"{"id":1,"v":{"$date":5}}"#, "--format mongodb", r#"{"$date":5}"#, "stays wrapped");
     check(r#"{"id":1,"v":["$date","{\"$date\":1}"]}"#, "", r#"["$date","{\"$date\":1}"]"#, "");
 }
@@ -173,35 +189,31 @@ fn rows_of_a_mongodb_export_are_converted_alike_or_draw_a_warning() {
 fn a_database_s_empty_strings_and_empty_rows_are_data() {
     check("x\tv\na\tb\n\t\n \t \n\n", "--escapes --generate-ids", r#""b" "" " ""#, "");
     check("v\na\n\nb\n", "--escapes --generate-ids --format tsv", r#""a" "" "b""#, "");
-    check(
-        "x,v\na,b\n,\n\"\",\"\"\n\n",
-        "--generate-ids",
-        r#""b""#,
-        "skipped 2 rows in which every field is empty",
-    );
+    check("x,v\na,b\n,\n\"\",\"\"\n\n", "--generate-ids", r#""b""#, "");
     check("id,v\n1,b\n,\n", "", r#""b""#, "");
     let (values, _) = column_in(&Schema::default(), &table(&["10", "", r"\N"]), "--escapes");
     assert_eq!(values, [r#""10""#, r#""""#, "null"]);
     check(&table(&["10", ""]), "--escapes --columns v:number", "10", "does not fit");
     let late = table(&[["1"; 1000].as_slice(), &[""]].concat());
     let (values, messages) = column_in(&Schema::default(), &late, "--escapes");
-    assert!(values[1000] == r#""""# && messages.contains("does not fit"), "{messages}");
+    assert!(values.len() == 1000 && messages.contains("does not fit"), "{messages}");
 }
 
 #[test]
 fn weak_signs_in_other_values_change_nothing_silently() {
-    check("id\trank\tv\n1\t1.\t12.500", "--columns rank:text", "12.500", "was read as a decimal point");
+    check("id\trank\tv\n1\t1.\t12.500", "--columns rank:text", "", "can be a decimal point");
     let (values, _) = column_in(&Schema::default(), &table(&["+4930123456", "-1"]), "");
     assert_eq!(values, [r#""+4930123456""#, r#""-1""#]);
-    check(&table(&["612 345 678", "192.168.100.200"]), "--decimal comma", "612345678 192168100200", "v:text");
+    check(&table(&["612 345 678", "192.168.100.200"]), "--decimal comma", "", "v:text");
     let indexed = |field: &str| Schema {
         indexed: [(field.to_owned(), ColumnType::Number)].into(),
         ..Schema::default()
     };
     let lists = "id\tv\troles\n1\t1.125\t1,2";
-    check_in(&indexed("v"), lists, "--columns roles:text", "1.125", "was read as a decimal point");
+    check_in(&indexed("v"), lists, "--columns roles:text", "", "can be a decimal point");
     check(lists, "--escapes --columns roles:text", "1.125", "");
-    check_in(&indexed("a.zip"), "id,a.zip,v\n1,01234,1", "", "1", "`a.zip`");
+    check_in(&indexed("a.zip"), "id,a.zip,v\n1,01234,1", "", "1", "");
+    check_in(&indexed(r#".["a.zip"]"#), "id,a.zip,v\n1,01234,1", "", "", "comes from an index");
 }
 
 #[test]
@@ -252,24 +264,19 @@ fn generated_ids_never_replace_a_row_s_own() {
 
 #[test]
 fn the_header_of_a_table_without_ids_is_found_by_its_shape() {
-    for (title, warning) in [
-        ("", ""),
-        ("\u{feff}\n\n", ""),
-        ("Report\n", "skipped 1 row"),
-        ("Report:\n:\n", "skipped 1 row"),
-        ("Exported:today\n\n", "skipped 1 row"),
-        ("Customers, March 2024\n", "skipped 1 row"),
-    ] {
+    for title in
+        ["", "\u{feff}\n\n", "Report\n", "Report:\n:\n", "Exported:today\n\n", "Customers, March 2024\n"]
+    {
         for separator in [",", ";", "\t", "|"] {
             let text = format!("{title}name:v\n\"Doe, J\":1\nBo:\n\nAl:3\n").replace(':', separator);
-            check(&text, "--generate-ids", "1 3", warning);
+            check(&text, "--generate-ids", "1 3", "");
         }
     }
     check("v\na;b\nc\nd", "--generate-ids", r#""a;b" "c" "d""#, "");
     check("x,v\n\na,1\nb,2", "--generate-ids", "1 2", "");
     check("x,v\na\0,1", "--generate-ids", "1", "");
     assert!(failure("\x7fELF\0\0\n", "--generate-ids").contains("binary"));
-    check("a,1\nb,2", "--generate-ids", "", "add a header");
+    check("x,y\na,b,c\nd,e,f\ng,h,i", "--generate-ids", "", "fewer columns");
     let first: Value = serde_json::from_str(&documents(",v\n0,a\n1,b", "--generate-ids")[0]).unwrap();
     assert_eq!(first, json!({"column1": 0, "v": "a"}));
 }
@@ -289,18 +296,4 @@ fn json_that_stays_text_is_named() {
     check("id,v\na,[1]\n", "", r#""[1]""#, "--columns v:json");
     check("id,v\na,[1]\n", "--columns v:text", r#""[1]""#, "");
     check("id,v\na,[draft]\nb,{}\n", "", r#""[draft]" "{}""#, "");
-}
-
-#[test]
-fn an_export_that_becomes_one_document_is_named() {
-    let rows = r#"[{"name":"Ada Lovelace"},{"name":"Grace Hopper"}]"#;
-    for (text, message) in [
-        (format!(r#"{{"total":2,"rows":{rows}}}"#), r#"jq '."rows"[]'"#),
-        (format!(r#"{{"hits":{{"hits":{rows}}}}}"#), r#"jq '."hits"."hits"[]'"#),
-        (r#"{"a":{"n":1},"b":{"n":2}}"#.to_owned(), "jq '.[]'"),
-        (format!("{{\"lines\":{rows}}}\n").repeat(2), ""),
-        (r#"{"name":"Ada","address":{"city":"London"}}"#.to_owned(), ""),
-    ] {
-        check(&text, "--generate-ids", "", message);
-    }
 }

@@ -203,7 +203,7 @@ pub async fn copies(cluster: &Cluster) -> Result<()> {
         .says("maxPartitionBytes")?;
     configure(http, "imported", json!({"maxBytes": 1})).await?;
     borough(http, import, "id,sort\nw,b\n", 1).await?.says("(maxBytes)")?;
-    borough(http, "import imported - --verify", &export, 1).await?.says("has the quotas")?;
+    borough(http, "import imported - --verify", &export, 1).await?.says("has maxBytes = 1 ")?;
     Ok(())
 }
 
