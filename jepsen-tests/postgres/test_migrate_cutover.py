@@ -113,7 +113,7 @@ def test_a_second_cutover_fences_only_its_own_tables(migration: Migration, datab
     database.sql("DELETE FROM parts; TRUNCATE low")
 
 
-def test_going_back_sets_sequences_and_names_broken_constraints(
+def test_going_back_sets_sequences_and_refuses_broken_constraints(
     migration: Migration, database: Database, borough: Borough
 ) -> None:
     plan = migration.plan("""CREATE SEQUENCE invoices INCREMENT 10; CREATE SEQUENCE stays; CREATE SEQUENCE few MAXVALUE 9;
@@ -137,10 +137,13 @@ def test_going_back_sets_sequences_and_names_broken_constraints(
     assert "Not carried over: increment 10 of sequence public.invoices" in plan
     migration.file.write_text(plan.split("[collections.orders]")[0])
     migration.edit('"public.stays",', "")
-    migration.follow()
+    migration.start().wait_for("following changes")
+    shared = "public.few gets a counter, but public.orders stays"
+    assert shared in migration.refused("status")
+    wait_until(lambda: shared in migration.refused("cutover"))
+    database.sql("ALTER TABLE orders ALTER id DROP DEFAULT")
     cutover = migration.run("cutover")
     assert re.findall(r"the sequence (\S+) is not in the plan", cutover.stderr) == ["public.stays"]
-    assert "public.few gets a counter, but public.orders stays" in cutover.stderr
     counters = {counter["id"]: counter["value"] for counter in borough.documents("shop-sequences")}
     assert counters == {"public.few": 0, "public.invoices": 1, "public.by_domain": 1, "public.by_text": 1}
     database.sql("ALTER TABLE authors ADD flag boolean NOT NULL DEFAULT false, ADD at timestamptz NOT NULL DEFAULT now()")
@@ -152,10 +155,15 @@ def test_going_back_sets_sequences_and_names_broken_constraints(
     sinks = borough.directory / "sinks.toml"
     sinks.write_text(cutover.stdout)
     borough.start("sink", "run", "--config", sinks)
-    message = migration.run("abort", "--go-back").stderr
+    message = migration.refused("abort", "--go-back")
     assert sorted(re.findall(r"(\w+) of \S+ no longer holds for (\d+) of its rows, such as \((.*)\)", message)) == [
         ("authors_tags_key", "2", "{5}"), ("books_author_fkey", "1", "1"), ("late", "1", "1"),
         ("notes_place_key", "2", ""), ("orders_author_fkey", "1", "1"), ("titles", "2", "A")]
+    borough.api("PATCH", "/v1/authors/100", {"tags": [100]})
+    borough.api("PATCH", "/v1/books/1", {"author": 5})
+    borough.api("PATCH", "/v1/notes/7", {"title": "b", "place": 1})
+    database.sql("UPDATE orders SET author = 5")
+    assert re.findall(r"warning: .*?(\w+) of \S+ no longer holds", migration.run("abort", "--go-back").stderr) == ["late"]
     assert database.sql("SELECT nextval('invoices'), nextval('few'), nextval('by_domain'), nextval('by_text')") == [(31, 6, 8, 9)]
     assert database.sql("SELECT count(*), count(DISTINCT at), bool_or(flag) FROM authors") == [(3, 2, False)]
 

@@ -163,11 +163,11 @@ def test_rules_follow_the_schema_and_the_mapping(migration: Migration, database:
     assert rules() == {"own": "z > 1"}
 
 
-def test_constraints_added_since_the_plan_are_named(migration: Migration, database: Database) -> None:
+def test_constraints_added_since_the_plan_stop_the_cutover(migration: Migration, database: Database) -> None:
     def named(output: str) -> list[str]:
         return re.findall(r"public\.t: not in the plan, so not carried over: (.*)", output)
 
-    migration.follow("""CREATE TABLE s (id int PRIMARY KEY, a int, b int, CONSTRAINT ordered CHECK (a < b));
+    worker = migration.follow("""CREATE TABLE s (id int PRIMARY KEY, a int, b int, CONSTRAINT ordered CHECK (a < b));
         CREATE TABLE t (id serial PRIMARY KEY, a int UNIQUE, b int REFERENCES s, email text, CHECK (a + b > 0));
         CREATE UNIQUE INDEX odd ON t (b) WHERE b % 2 = 1; CREATE UNIQUE INDEX live ON t (email) WHERE a > 0""")
     assert "not in the plan" not in migration.status()
@@ -176,8 +176,12 @@ def test_constraints_added_since_the_plan_are_named(migration: Migration, databa
         ADD CONSTRAINT parent FOREIGN KEY (a) REFERENCES s""")
     added = ["unique index one_email of public.t", "NOT NULL of b", "check ordered", "check positive",
              "foreign key parent"]
-    assert named(migration.status()) == added
-    assert named(migration.run("cutover").stderr) == added
+    assert named(migration.refused("status")) == added
+    assert named(migration.refused("cutover")) == added
+    worker.kill()
+    migration.plan()
+    migration.follow()
+    migration.run("cutover")
 
 
 def test_constraints_added_to_a_domain_are_named(migration: Migration, database: Database) -> None:

@@ -1,4 +1,4 @@
-//! Warns when the tables' constraints have changed since the plan was made.
+//! Finds the tables' constraints that have changed since the plan was made.
 //!
 //! What the plan's comments list as not carried over is known to its reader, so it is not named again.
 
@@ -11,32 +11,37 @@ use super::references::ForeignKeys;
 use super::source::Source;
 use super::table::Table;
 
-const REMEDY: &str =
-    "to bring the plan up to date, copy the new lines from `borough migrate plan`, and restart `run`";
+const REMEDY: &str = "to bring the plan up to date, copy the new lines and comments from `borough migrate plan`, and restart `run`";
 
-/// A sentence for each constraint that only the table or only the plan has.
-pub async fn warnings(source: &Source, tables: &[&Table]) -> Result<Vec<String>> {
+/// A sentence for each constraint that only one side has.
+#[derive(Default)]
+pub struct Differences {
+    /// A cutover would drop these.
+    pub only_in_tables: Vec<String>,
+    pub only_in_plan: Vec<String>,
+}
+
+pub async fn differences(source: &Source, tables: &[&Table]) -> Result<Differences> {
     let oids: Vec<u32> = tables.iter().map(|table| table.shape.oid).collect();
     let mut omissions = Omissions::read(source, &oids).await?;
     let foreign_keys = ForeignKeys::read(source, tables).await?;
     tables.iter().for_each(|table| foreign_keys.remove_enforced(table, &mut omissions));
-    let mut warnings = Vec::new();
-    let mut is_outdated = false;
+    let mut found = Differences::default();
     for (table, declared) in tables.iter().zip(Declared::read(source, tables).await?) {
-        warnings.extend(declared.warnings(table));
-        warnings.extend(foreign_keys.warnings(table));
+        found.only_in_plan.extend(declared.warnings(table));
+        found.only_in_plan.extend(foreign_keys.warnings(table));
         let mut features = missing(table, &declared);
         features.extend(omissions.features(&table.shape));
         for feature in features.iter().filter(|feature| !table.mapping.omits(feature)) {
-            warnings
+            found
+                .only_in_tables
                 .push(format!("{}: not in the plan, so not carried over: {feature}", table.mapping.table));
-            is_outdated = true;
         }
     }
-    if is_outdated {
-        warnings.push(REMEDY.to_owned());
+    if !found.only_in_tables.is_empty() {
+        found.only_in_tables.push(REMEDY.to_owned());
     }
-    Ok(warnings)
+    Ok(found)
 }
 
 /// The unique indexes, checks and `NOT NULL`s that the plan does not enforce, as its comments would name them.

@@ -8,6 +8,7 @@ use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{constraints, fence, guard, slot};
+use borough_proto::escape;
 use futures::{TryStreamExt as _, stream};
 
 use super::cutover::Counter;
@@ -97,9 +98,19 @@ async fn prepare_return(migration: &Migration, source: &Source, state: &State) -
     stream::iter(tables.iter().map(anyhow::Ok))
         .try_for_each_concurrent(TABLES_AT_ONCE, |table| Box::pin(verify(migration, source, table)))
         .await?;
+    let mut violated = Vec::new();
     for violation in constraints::violations(source, &tables).await? {
-        migration.note(&format!("warning: {violation}"));
+        match violation {
+            constraints::Violation::Certain(text) => violated.push(escape::line(&text).into_owned()),
+            constraints::Violation::Possible(text) => migration.note(&format!("warning: {text}")),
+        }
     }
+    ensure!(
+        violated.is_empty(),
+        "the tables break their constraints, so a dump of them would not restore. While the sink runs, correct the \
+         documents or drop the constraints, and repeat the command. Or use --force\n  {}",
+        violated.join("\n  ")
+    );
     let counters = &migration.client.collection::<Counter>(migration.plan.sequences());
     stream::iter(sequences.iter().map(anyhow::Ok))
         .try_for_each_concurrent(CONCURRENCY, |sequence| async move {

@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::lease::{Lease, Write};
 use super::state::{Progress, Stage, State};
-use super::status::{NO_SINK, index_obstacles, require_none, row_obstacles, warn_of_differences};
+use super::status::{NO_SINK, index_obstacles, plan_obstacles, require_none, row_obstacles};
 use super::worker::Worker;
 use super::{CONCURRENCY, Migration, POLL_EVERY, references, rules};
 use crate::stdio::print;
@@ -63,7 +63,7 @@ async fn cut_over(
         let mut worker = Box::pin(Worker::open(migration, source, Some(state))).await?;
         Box::pin(worker.refresh()).await?;
         require_none(&index_obstacles(migration).await?)?;
-        warn_of_differences(migration, source, &worker.tables()).await?;
+        require_none(&plan_obstacles(migration, source, &worker.tables()).await?)?;
         worker.state.lacks_rules = Box::pin(rules::prepare(migration)).await?;
         worker.state.lacks_references = Box::pin(references::prepare(migration)).await?;
         if verify {

@@ -70,7 +70,7 @@ pub async fn run(migration: &Migration) -> Result<()> {
             None => obstacles.push(format!("{} or its plan has changed", table.mapping.table)),
         }
     }
-    warn_of_differences(migration, &source, &Vec::from_iter(&tables)).await?;
+    obstacles.extend(plan_obstacles(migration, &source, &Vec::from_iter(&tables)).await?);
     obstacles.extend(index_obstacles(migration).await?);
     obstacles.extend(migration.way_back_problems(&source).await?);
     if !slot.continues(state.history.as_deref(), &tables) {
@@ -150,9 +150,13 @@ pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
     Ok(obstacles)
 }
 
-/// What the database has and the plan has not, and the reverse.
-pub async fn warn_of_differences(migration: &Migration, source: &Source, tables: &[&Table]) -> Result<()> {
-    let plan = &migration.plan;
+/// Compares the database with the plan. Returns the differences that would corrupt data, and warns of the others.
+pub async fn plan_obstacles(
+    migration: &Migration,
+    source: &Source,
+    tables: &[&Table],
+) -> Result<Vec<String>> {
+    let (plan, mut obstacles) = (&migration.plan, Vec::new());
     let is_planned = |table: &TableName| plan.collections.values().any(|mapping| mapping.table == *table);
     for table in source.tables().await? {
         if !is_planned(&table) {
@@ -162,9 +166,9 @@ pub async fn warn_of_differences(migration: &Migration, source: &Source, tables:
     for (sequence, users) in Sequence::users(source).await? {
         if plan.standalone_sequences.contains(&sequence) || users.iter().any(is_planned) {
             for table in users.iter().filter(|table| !is_planned(table)) {
-                migration.note(&format!(
-                    "warning: the sequence {sequence} gets a counter, but {table} stays and uses it too, so Borough and \
-                     PostgreSQL will issue the same numbers. Add the table to the plan, or give it another sequence"
+                obstacles.push(format!(
+                    "the sequence {sequence} gets a counter, but {table} stays and uses it too, so Borough and \
+                     PostgreSQL would issue the same numbers. Add the table to the plan, or give it another sequence"
                 ));
             }
         } else if users.is_empty() {
@@ -172,8 +176,10 @@ pub async fn warn_of_differences(migration: &Migration, source: &Source, tables:
                 .note(&format!("warning: the sequence {sequence} is not in the plan, so it gets no counter"));
         }
     }
-    for warning in Box::pin(unplanned::warnings(source, tables)).await? {
+    let differences = Box::pin(unplanned::differences(source, tables)).await?;
+    for warning in differences.only_in_plan {
         migration.note(&format!("warning: {warning}"));
     }
-    Ok(())
+    obstacles.extend(differences.only_in_tables);
+    Ok(obstacles)
 }
