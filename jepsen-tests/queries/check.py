@@ -152,6 +152,11 @@ def load(borough: Borough, sql: Sql, random: Random) -> list[Collection]:
     return collections
 
 
+def is_mistake(response: Response) -> bool:
+    """Whether it refuses a filter that compares a field with another type than it has."""
+    return response.status == 400 and "pass strict: false" in response.text
+
+
 class Reader:
     """Reads a query's result from Borough, one page at a time."""
 
@@ -161,6 +166,8 @@ class Reader:
         self.token: str | None = None
         self.pages = 0
         self.error: Response | None = None
+        # Borough has taken the filter for a mistake, so the query is repeated with `strict` turned off.
+        self.is_lenient = False
         # What happened to the shards while it read, or which indexes it had.
         self.events: list[str] = []
 
@@ -183,6 +190,8 @@ class Reader:
             "select": {f"v{n}": {m.function: m.field.path if m.field else True} for n, m in enumerate(query.select)},
         }
         members = {name: value for name, value in members.items() if value}
+        if self.is_lenient:
+            members["strict"] = False
         if query.misspelling:
             members = json.loads(json.dumps(members).replace(*query.misspelling))
         if query.route in ("query", "aggregate"):
@@ -199,6 +208,9 @@ class Reader:
             if not self.has_more():
                 return
             response = self.borough.send(*self.request())
+            if self.pages == 0 and is_mistake(response) and not self.query.misspelling:
+                self.is_lenient = self.query.route in ("query", "aggregate")
+                response = self.borough.send(*self.request())
             if response.status != 200:
                 self.error = response
                 return
@@ -263,7 +275,9 @@ class Report:
             if kind == "bad-parameter" and isinstance(expected, Groups) and expected.is_refused_by(advice):
                 self.seen["number as text refused"] += 1
                 return None
-            if query.refusable and reader.pages == 0 and kind in refusals:
+            # A URL cannot turn `strict` off.
+            is_empty_mistake = is_mistake(error) and query.route in ("get", "count") and not expected.ranks
+            if (query.refusable or is_empty_mistake) and reader.pages == 0 and kind in refusals:
                 self.seen["refused"] += 1
                 self.refused.update(kinds(query) if expected.ranks else ())
                 return None

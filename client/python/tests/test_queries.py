@@ -1,6 +1,6 @@
 """Queries, listings, batches, transactions and sessions."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import date, datetime, timedelta, timezone
 from typing import Any
 
@@ -162,23 +162,31 @@ def test_mistakes_in_conditions_are_refused() -> None:
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_likely_mistake_is_logged_once(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:
-    items, advice = db.collection("items"), "write the value as true"
-    items.put((id, "a"), {"active": True, "at": "2024-03-05T10:00:00Z"})
-    quoted, other = Field("active") == "true", Field("active") != "true"
+def test_a_mistake_is_refused_or_logged_once(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:
+    mine, advice = db.collection("items").partition(id), "write the value as true"
+    mine.put("a", {"active": True, "at": "2024-03-05T10:00:00Z"})
+    quoted, other, misspelled = Field("active") == "true", Field("active") != "true", Field("stauts") != "paid"
     _log_once.cache_clear()
-    found = items.query(quoted, partition=id).all(), items.aggregate(quoted, group_by="active", partition=id)
-    assert (found, caplog.text.count(advice)) == (([], []), 1)
-    with pytest.raises(borough.InvalidRequest, match=advice):
-        items.query(quoted, partition=id, strict=True).all()
-    with pytest.raises(borough.InvalidRequest, match=advice):
-        items.delete_many(other, partition=id, strict=True)
-    with pytest.raises(borough.InvalidRequest, match="as text"):
-        items.delete_many(Field("at") < "2024/02/01", partition=id)
-    assert items.update_many(other, partition=id, set={"seen": 1}) == 1
-    with pytest.raises(borough.InvalidRequest, match="as in active"):
-        items.delete_many({"ci.active": None}, partition=id)
-    assert items.delete_many({"ci.active": None}, partition=id, strict=False) == 1
+    found = mine.query(quoted, strict=False).all(), mine.aggregate(quoted, group_by="active", strict=False)
+    assert (found, len(mine.query(other).all()), caplog.text.count(advice)) == (([], []), 1, 1)
+    unset = {"plan": {"name": None}, "öld": None}
+    mistakes: list[tuple[Callable[[], object], str]] = [
+        (mine.query(quoted).all, advice),
+        (mine.query(other, strict=True).all, advice),
+        (lambda: mine.count(quoted), advice),
+        (lambda: mine.delete_many(other), advice),
+        (lambda: mine.update_many(other, set={"seen": 1}), advice),
+        (lambda: mine.delete_many(Field("at") < "2024/02/01"), "as text"),
+        (lambda: mine.delete_many({"ci.active": None}), "as in active"),
+        (lambda: mine.delete_many(misspelled), "stauts"),
+        (lambda: mine.update_many({"plan.nme": None}, merge=unset), "plan.nme"),
+    ]
+    for call, expected in mistakes:
+        with pytest.raises(borough.InvalidRequest, match=expected):
+            call()
+    assert mine.update_many({"plan.name": None, "öld": None, "é, &": None}, merge=unset, set={"é, &": 1}) == 1
+    assert mine.update_many(misspelled, set={"seen": 1}, strict=False) == 1
+    assert mine.delete_many({"ci.active": None}, strict=False) == 1
     assert "as in active" in caplog.text
 
 

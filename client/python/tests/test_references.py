@@ -9,7 +9,6 @@ from pydantic import BaseModel
 
 import borough
 from blocking import Connect
-from borough._codec import _log_once
 from borough._requests import delete_step
 from borough.testing import Cluster
 
@@ -135,7 +134,7 @@ def test_the_cache_follows_cascades_and_keeps_no_expansion(connect: Connect, clu
     assert replies.get("a", max_stale=3600) is None
 
 
-def test_a_path_past_a_reference_is_named(db: borough.Client, id: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_path_past_a_reference_is_refused(db: borough.Client, id: str) -> None:
     mine = db.collection("tickets").partition(id)
     mine.put("1", {"author": "ada", "watchers": ["ada"], "ownerId": "ada"})
     reads: list[Callable[[], object]] = [
@@ -147,11 +146,9 @@ def test_a_path_past_a_reference_is_named(db: borough.Client, id: str, caplog: p
         lambda: mine.count({"author.city": "Rome"}),
         lambda: mine.aggregate(group_by=[".watchers[].team"]),
     ]
-    for number, read in enumerate(reads):
-        _log_once.cache_clear()
-        caplog.clear()
-        read()
-        assert "past the reference" in caplog.text, number
+    for read in reads:
+        with pytest.raises(borough.InvalidRequest, match="past the reference"):
+            read()
     with pytest.raises(borough.BoroughError, match="past the reference"):
         db.collection("tickets").query({"author.name": "Ada"}).all()
     for path in ("author.active", "owner.active"):
@@ -164,16 +161,11 @@ def test_a_path_past_a_reference_is_named(db: borough.Client, id: str, caplog: p
     assert mine.delete_many(borough.Field("author.active") != 1, strict=False) == 1
 
 
-def test_a_deletion_warns_if_it_unsets_what_its_filter_tests(
-    db: borough.Client, id: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_deletion_may_not_unset_what_its_filter_tests(db: borough.Client, id: str) -> None:
     mine, parent = db.collection("tickets").partition(id), borough.Field("parent")
     mine.put("1", {})
     mine.put("2", {"parent": "1"})
     with pytest.raises(borough.InvalidRequest, match="unsets"):
-        mine.delete_many(parent != None, strict=True)  # noqa: E711
-    _log_once.cache_clear()
+        mine.delete_many({"parent": None})
     assert mine.delete_many(parent == "1") == 1
-    assert "unsets" not in caplog.text
-    assert mine.delete_many({"parent": None}) == 1
-    assert "unsets" in caplog.text
+    assert mine.delete_many({"parent": None}, strict=False) == 1

@@ -27,7 +27,7 @@ export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends Read
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
-  /** Fails for a likely mistake, in place of a warning on the console. */
+  /** `true` fails for every likely mistake, and `false` only warns on the console. By default, a clear mistake fails. */
   strict?: boolean;
 }
 

@@ -8,15 +8,15 @@
 import { documentOf, transact, writeAll } from "./batch.js";
 import type { Call, Core } from "./call.js";
 import { invalid, isBoroughError, isConflict, type BoroughError } from "./error.js";
-import { and, conditionText, filterText, type Filter } from "./filter.js";
-import { snapshot } from "./json.js";
+import { and, conditionText, filterText, path, type Filter } from "./filter.js";
+import { isObject, snapshot } from "./json.js";
 import { WRITE_PAGE_SIZE } from "./limits.js";
 import { changesBody, Op, tailsOf } from "./op.js";
 import { CALL, checkOptions } from "./options.js";
 import { query } from "./query.js";
 import { writeCall } from "./transport.js";
 import type { CallOptions, Changes, Ttl } from "./types.js";
-import { keyOf, ttlText, type KeyParts } from "./wire.js";
+import { checkText, keyOf, ttlText, type KeyParts } from "./wire.js";
 
 const TAKEN = [...CALL, "scan", "partition", "strict"];
 const DUE_TO_REFERRERS = ["still-referenced", "cascade-too-large", "write-too-costly"];
@@ -27,10 +27,7 @@ export interface ManyOptions extends CallOptions {
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
   partition?: string;
-  /**
-   * `deleteMany` fails for a likely mistake that would match more, unless this is false. If it is true, so does `updateMany`,
-   * and both also fail for a field that no document has, if documents match for lacking it.
-   */
+  /** Unless this is false, a likely mistake fails, such as a misspelled field. An update may test a new field that it changes. */
   strict?: boolean;
 }
 
@@ -46,20 +43,29 @@ export function updateMany<T>(core: Core, name: string, where: Filter<T>, change
   const value = snapshot(body);
   const ttl = ttlText(options.ttlMs);
   const filter = own === undefined ? where : and<T>(where, changes.if as Filter<T>);
-  return writeMany(core, name, filter, options, (key, guard) => new Op(name, key, "update", value, { ...guard, ttl }));
+  const paths = [body.set, body.add, body.append, body.addToSet, body.remove].flatMap((own) => Object.keys(own ?? {}));
+  const changed = [...paths, ...mergedPaths(body.merge, conditionText(filter))].map((own) => encodeURIComponent(checkText(own, "path")));
+  const write: Write = (key, guard) => new Op(name, key, "update", value, { ...guard, ttl });
+  return writeMany(core, name, filter, options, write, `changes=${changed.join("&")}`);
+}
+
+/** The paths that a merge patch changes. It may be too large for a header, so only the names in `condition` count. */
+function mergedPaths(patch: unknown, condition: string, parents: string[] = []): string[] {
+  const members = isObject(patch) ? Object.entries(patch) : [];
+  if (members.length === 0 && parents.length > 0) return [path(...(parents as [string]))];
+  return members.flatMap(([name, value]) => (condition.includes(name) ? mergedPaths(value, condition, [...parents, name]) : []));
 }
 
 export function deleteMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions = {}) {
   checkOptions("deleteMany", options, TAKEN);
-  return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard), true);
+  return writeMany(core, name, where, options, (key, guard) => new Op(name, key, "delete", true, guard), "deletion");
 }
 
-async function writeMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions, write: Write, deletes = false) {
+/** `effect` tells the router what happens to the matches, so that it can judge the filter. */
+async function writeMany<T>(core: Core, name: string, where: Filter<T>, options: ManyOptions, write: Write, effect: string) {
   const condition = conditionText(where);
   const { timeoutMs, signal, scan } = options;
   const limits = { timeoutMs, signal };
-  // Older routers ignore a preference, but refuse an unknown member.
-  const prefer = `any-order${options.strict ? ", handling=strict" : ""}${deletes && options.strict !== false ? ", deletion" : ""}`;
   const scope = { scan, ...("partition" in options && { partition: options.partition }) };
   // The cluster lists everything for a query without a filter.
   if (!(filterText(where) || scan || "partition" in scope)) throw invalid("an empty filter needs `scan` or `partition`");
@@ -77,6 +83,9 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   /** Writes a page until nothing in it is outdated, and returns the token of the next. */
   async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
     const keys = { ...limits, ...scope, where, fields: [], pageSize: WRITE_PAGE_SIZE, pageToken, explain: true };
+    // Older routers ignore a preference, but refuse an unknown member. When a page is read again, the documents that showed
+    // the filter to be right may be gone.
+    const prefer = options.strict === false || onlyOutdated ? "any-order" : `any-order, handling=strict, ${effect}`;
     // Without the session, which would let a follower leave out recent documents.
     const page = await query({ transport: core.transport }, name, keys, { prefer }, warned).page();
     const found = new Map<string, Op>();
@@ -110,7 +119,7 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
         if (isConflict(result)) {
           outdated.add(documentOf(op));
           conflict = result;
-        } else if (deletes && !unknown && DUE_TO_REFERRERS.includes(result.code)) {
+        } else if (effect === "deletion" && !unknown && DUE_TO_REFERRERS.includes(result.code)) {
           outdated.delete(documentOf(op));
           postponed.push(op);
           refusal = result;

@@ -53,7 +53,7 @@ export interface QueryOptions<T, F, X = undefined> extends PageOptions, SortRang
   scan?: boolean;
   /** Pages also have a `plan`. */
   explain?: boolean;
-  /** Fails for a likely mistake, in place of a warning on the console. */
+  /** `true` fails for every likely mistake, and `false` only warns on the console. By default, a clear mistake fails. */
   strict?: boolean;
 }
 

@@ -343,13 +343,19 @@ test("patterns, times, types and paths select, sort and group, and users' text s
 
   const warned = mock.method(console, "warn", () => {});
   const quoted = { where: { open: "true" as never }, scan: true };
-  assert.deepEqual(await events.query(quoted).toArray(), []);
-  await events.aggregate({ ...quoted, select: { n: { count: true } } });
+  assert.deepEqual(await events.query({ ...quoted, strict: false }).toArray(), []);
+  await events.aggregate({ ...quoted, strict: false, select: { n: { count: true } } });
   await events.query({ where: { open: true }, scan: true }).toArray();
   warned.mock.restore();
   assert.deepEqual(warned.mock.calls.map((call) => /write the value as true/.test(String(call.arguments[0]))), [true, true]);
-  await assert.rejects(events.query({ ...quoted, strict: true }).page(), /write the value as true/);
-  await assert.rejects(events.deleteMany(not(quoted.where), { scan: true, strict: true }), /write the value as true/);
+  await assert.rejects(events.query(quoted).page(), /write the value as true/);
+  await assert.rejects(events.deleteMany(not(quoted.where), { scan: true }), /write the value as true/);
+  const [untyped, all] = [db.collection("events"), { scan: true }];
+  const unset = { merge: { plan: { name: null }, old: null } };
+  await assert.rejects(untyped.deleteMany(not({ stauts: "paid" }), all), /no document was found with "stauts"/);
+  await assert.rejects(untyped.updateMany({ "plan.nme": null }, unset, all), /no document was found with "plan.nme"/);
+  assert.equal(await untyped.updateMany({ "plan.name": null, old: null, "é, &": null }, { ...unset, set: { "é, &": null } }, all), 3);
+  assert.equal(await untyped.updateMany({ stauts: null }, { merge: { plan: null } }, { ...all, strict: false }), 3);
   await assert.rejects(events.deleteMany({ id: "a", at: lt("2026/02/01") }, { scan: true }), /as text/);
 
   assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);

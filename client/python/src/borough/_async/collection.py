@@ -307,7 +307,7 @@ class AsyncCollection(Generic[T]):
         *,
         partition: str = OMITTED,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         ttl: Ttl | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Edits],
@@ -327,18 +327,18 @@ class AsyncCollection(Generic[T]):
         *,
         partition: str = OMITTED,
         scan: bool = False,
-        strict: bool | None = None,
+        strict: bool = True,
         timeout: Duration | None = None,
     ) -> int:
         """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
 
-        Unless `strict=False`, it refuses a likely mistake that would delete more, such as `_id != "1"`. With
-        `strict=True`, it also refuses a field that no document has, if documents match for lacking it.
+        Unless `strict=False`, both refuse a likely mistake, such as the misspelled `stauts != "paid"`. An update may
+        test a field that it changes, although no document has it.
         """
         return await self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     async def _write_many(
-        self, op: Op, where: Where, partition: str, scan: bool, strict: bool | None, timeout: Duration | None
+        self, op: Op, where: Where, partition: str, scan: bool, strict: bool, timeout: Duration | None
     ) -> int:
         condition, id = filter_text(where), wire.partition(partition)
         if where is None or (condition is None and id is None and not scan):
@@ -362,20 +362,20 @@ class AsyncCollection(Generic[T]):
         skip: int | None = None,
         page_size: int | None = None,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> AsyncQuery[T]:
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
-        A likely mistake is logged, or raises `InvalidRequest` with `strict`.
+        A clear mistake raises `InvalidRequest`, and a likely one is logged. `strict` makes both raise, or neither.
         """
         # `target` can read an expanded document with any model.
         sender = self._sender.exact() if expand else self._sender
         paging = Paging(sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
-        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
-        members |= encoded(start=start, end=end, expand=wire.expansions(expand))
+        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        members |= encoded(start=start, end=end, expand=wire.expansions(expand)) | _strictness(strict)
         return AsyncQuery(paging, members, self._codec)
 
     def list(
@@ -435,7 +435,7 @@ class AsyncCollection(Generic[T]):
         start: str | None = None,
         end: str | None = None,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> builtins.list[Group]:
@@ -446,8 +446,8 @@ class AsyncCollection(Generic[T]):
         client has `decimals=True`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
-        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
-        members |= encoded(start=start, end=end)
+        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
+        members |= encoded(start=start, end=end) | _strictness(strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = await self._sender.send(request, timeout)
         return [self._codec.with_decimals(group, select or {}) for group in groups]
@@ -490,3 +490,8 @@ class AsyncCollection(Generic[T]):
 
 def _key_fields(document: Document[Json]) -> Json:
     return {"id": document.id} if document.sort is None else {"id": document.id, "sort": document.sort}
+
+
+def _strictness(strict: bool | None) -> dict[str, bytes]:
+    """`encoded` would leave out `False`, which is not the default here."""
+    return {} if strict is None else {"strict": b"true" if strict else b"false"}

@@ -51,14 +51,14 @@ class _Query(_Paged, total=False):
     expand: Expand | None
     skip: int | None
     scan: bool
-    strict: bool
+    strict: bool | None
 
 
 class _Aggregate(_Range, total=False):
     group_by: Iterable[str]
     select: Mapping[str, Aggregation] | None
     scan: bool
-    strict: bool
+    strict: bool | None
 
 
 class _Keyed(_Call, total=False):
@@ -147,7 +147,7 @@ class AsyncPartition(Generic[T]):
     async def update_many(self, where: Where, **options: Unpack[_UpdateMany]) -> int:
         return await self._collection.update_many(where, partition=self._id, **options)
 
-    async def delete_many(self, where: Where, *, strict: bool | None = None, **options: Unpack[_Call]) -> int:
+    async def delete_many(self, where: Where, *, strict: bool = True, **options: Unpack[_Call]) -> int:
         return await self._collection.delete_many(where, partition=self._id, strict=strict, **options)
 
     def query(self, where: Where | None = None, **options: Unpack[_Query]) -> AsyncQuery[T]:

@@ -308,7 +308,7 @@ class Collection(Generic[T]):
         *,
         partition: str = OMITTED,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool = True,
         ttl: Ttl | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Edits],
@@ -328,18 +328,18 @@ class Collection(Generic[T]):
         *,
         partition: str = OMITTED,
         scan: bool = False,
-        strict: bool | None = None,
+        strict: bool = True,
         timeout: Duration | None = None,
     ) -> int:
         """Deletes the documents that `query` finds, in the way of `update_many`, and returns their number.
 
-        Unless `strict=False`, it refuses a likely mistake that would delete more, such as `_id != "1"`. With
-        `strict=True`, it also refuses a field that no document has, if documents match for lacking it.
+        Unless `strict=False`, both refuse a likely mistake, such as the misspelled `stauts != "paid"`. An update may
+        test a field that it changes, although no document has it.
         """
         return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
 
     def _write_many(
-        self, op: Op, where: Where, partition: str, scan: bool, strict: bool | None, timeout: Duration | None
+        self, op: Op, where: Where, partition: str, scan: bool, strict: bool, timeout: Duration | None
     ) -> int:
         condition, id = filter_text(where), wire.partition(partition)
         if where is None or (condition is None and id is None and not scan):
@@ -363,20 +363,20 @@ class Collection(Generic[T]):
         skip: int | None = None,
         page_size: int | None = None,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> Query[T]:
         """The documents that match. An index must narrow `where`, unless you name a `partition` or allow a `scan`.
 
         Nodes sort if no index has the order. Nothing is sent until you read the result. `timeout` covers each page.
-        A likely mistake is logged, or raises `InvalidRequest` with `strict`.
+        A clear mistake raises `InvalidRequest`, and a likely one is logged. `strict` makes both raise, or neither.
         """
         # `target` can read an expanded document with any model.
         sender = self._sender.exact() if expand else self._sender
         paging = Paging(sender, self._path(partition), limit, page_size, wire.freshness(max_stale), timeout)
-        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan, strict=strict)
-        members |= encoded(start=start, end=end, expand=wire.expansions(expand))
+        members = encoded(filter=filter_text(where), orderBy=order_text(order_by), skip=skip, scan=scan)
+        members |= encoded(start=start, end=end, expand=wire.expansions(expand)) | _strictness(strict)
         return Query(paging, members, self._codec)
 
     def list(
@@ -436,7 +436,7 @@ class Collection(Generic[T]):
         start: str | None = None,
         end: str | None = None,
         scan: bool = False,
-        strict: bool = False,
+        strict: bool | None = None,
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> builtins.list[Group]:
@@ -447,8 +447,8 @@ class Collection(Generic[T]):
         client has `decimals=True`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
-        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan, strict=strict)
-        members |= encoded(start=start, end=end)
+        members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
+        members |= encoded(start=start, end=end) | _strictness(strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = self._sender.send(request, timeout)
         return [self._codec.with_decimals(group, select or {}) for group in groups]
@@ -491,3 +491,8 @@ class Collection(Generic[T]):
 
 def _key_fields(document: Document[Json]) -> Json:
     return {"id": document.id} if document.sort is None else {"id": document.id, "sort": document.sort}
+
+
+def _strictness(strict: bool | None) -> dict[str, bytes]:
+    """`encoded` would leave out `False`, which is not the default here."""
+    return {} if strict is None else {"strict": b"true" if strict else b"false"}

@@ -9,15 +9,18 @@ A deletion that its referrers prevent is postponed, because they may be among th
 
 from __future__ import annotations
 
+import json
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
+from urllib.parse import quote
 
 from .. import _errors as errors
 from .. import _requests as requests
 from .._codec import PLAIN
 from .._errors import BoroughError
+from .._filters import path
 from .._json import Json
 from .._ops import Op
 from .._results import Document
@@ -28,6 +31,23 @@ from .sender import Sender
 PAGE_SIZE = 50
 """A request may update 60 MiB in one shard, and a document may have 1 MiB."""
 _DUE_TO_REFERRERS = ("still-referenced", "cascade-too-large", "write-too-costly")
+
+
+def _preferring(query: Query[Json], prefer: str) -> Query[Json]:
+    return Query(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
+
+
+def _repeated(query: Query[Json]) -> Query[Json]:
+    """The query for documents that it has found before. Those that showed its filter to be right may be gone by now."""
+    return _preferring(query, "any-order")
+
+
+def _merged_paths(patch: Json, condition: str, *parents: str) -> Iterator[str]:
+    """The paths that a merge patch changes. It may be too large for a header, so only names in `condition` count."""
+    for name, value in patch.items():
+        if name in condition or json.dumps(name)[1:-1] in condition:
+            is_nested = isinstance(value, dict) and value
+            yield from _merged_paths(value, condition, *parents, name) if is_nested else [path(*parents, name)]
 
 
 @dataclass
@@ -47,16 +67,16 @@ class Many:
     refusal: BoroughError | None = None
     """Why the first of them could not be deleted."""
 
-    def run(self, query: Query[Json], *, strict: bool | None) -> int:
+    def run(self, query: Query[Json], *, strict: bool) -> int:
         # Older routers ignore a preference, but refuse an unknown member.
-        is_guarded = self.op.action == "delete" and strict is not False
-        prefer = "any-order" + (", handling=strict" if strict else "") + (", deletion" if is_guarded else "")
-        query = Query(replace(query._paging, headers={"prefer": prefer}), query._members, PLAIN)
+        changes = "&".join(quote(own, safe="") for own in self._changed_paths())
+        effect = "deletion" if self.op.action == "delete" else f"changes={changes}"
+        query = _preferring(query, "any-order" if strict is False else f"any-order, handling=strict, {effect}")
         try:
             token = self._finish_page(query, None, only_outdated=False)
             while token is not None:
                 token = self._finish_page(query, token, only_outdated=False)
-            self._finish_rest(query)
+            self._finish_rest(_repeated(query))
         except BoroughError as cause:
             place = "" if cause.stopped_at is None else f" at {cause.stopped_at!r}"
             message = f"{cause}; stopped{place} after changing {self.count} documents"
@@ -67,6 +87,13 @@ class Many:
                 error.retryable = False
             raise error from error.__cause__
         return self.count
+
+    def _changed_paths(self) -> Iterator[str]:
+        for member, text in self.op._members.items():
+            if member == "merge":
+                yield from _merged_paths(json.loads(text, parse_int=str), self.condition or "")
+            elif member in ("set", "add", "append", "addToSet", "remove"):
+                yield from json.loads(text, parse_int=str)
 
     def _finish_rest(self, query: Query[Json]) -> None:
         """Writes the outdated and the postponed documents, in rounds."""
@@ -94,7 +121,7 @@ class Many:
         while conflict := self._write(page.items, not (page.plan or {}).get("stricterThanIf"), only_outdated):
             if time.monotonic() >= deadline:
                 raise conflict
-            page, only_outdated = query.page(token, explain=True), True
+            page, only_outdated = _repeated(query).page(token, explain=True), True
         return first.next_page_token
 
     def _write(

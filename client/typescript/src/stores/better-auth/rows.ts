@@ -32,13 +32,16 @@ function toChanges({ set = {}, add = {} }: Edit): Changes<Data> {
   return { set: paths(given), add: paths(Object.entries(add).filter(([name]) => !(name in set))) };
 }
 
-/** An index that the schema promises may not serve the filter, or not exist yet. */
-async function orScan<R>({ where, scan }: Selection, read: (options: { where: Filter<Data>; scan: boolean }) => Promise<R>) {
+/**
+ * An index that the schema promises may not serve the filter, or not exist yet. Better Auth's schema vouches for the fields,
+ * also for those that no row has yet, so the query is not strict.
+ */
+async function orScan<R>({ where, scan }: Selection, read: (options: { where: Filter<Data>; scan: boolean; strict: false }) => Promise<R>) {
   try {
-    return await read({ where, scan });
+    return await read({ where, scan, strict: false });
   } catch (error) {
     if (scan || !isBoroughError(error, "no-index", "index-building") || error.outcome !== "not-applied") throw error;
-    return read({ where, scan: true });
+    return read({ where, scan: true, strict: false });
   }
 }
 
@@ -82,8 +85,8 @@ export class Rows {
   }
 
   async changeMany(table: Table, selection: Selection, edit: Edit | null): Promise<number> {
-    return orScan(selection, ({ where, scan }) =>
-      edit ? table.updateMany(where, toChanges(edit), { scan }) : table.deleteMany(where, { scan }),
+    return orScan(selection, ({ where, ...options }) =>
+      edit ? table.updateMany(where, toChanges(edit), options) : table.deleteMany(where, options),
     );
   }
 }

@@ -58,7 +58,7 @@ async fn count_here(client: &Client, collection: &str, condition: &str) -> Resul
 }
 
 async fn count(client: &Client, collection: &str, filter: &str) -> Result<u64> {
-    let search = client.raw(collection).search().filter(filter).scan();
+    let search = client.raw(collection).search().filter(filter).scan().strict(false);
     let items = search.aggregate(&[], &[("n", Aggregation::count())]).await?;
     let count = items.first().and_then(|item| item.values.get("n")).context("the response has no count")?;
     Ok(count.get().parse()?)

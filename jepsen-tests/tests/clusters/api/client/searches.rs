@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::http_api::{Aggregation, CollectionOptions, OnDelete, ReferenceDefinition};
-use borough_client::{Case, Client, Edit, Error, Outcome, Transaction, ValueType, path};
+use borough_client::{Case, Client, Collection, Edit, Error, Outcome, Transaction, ValueType, path};
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
@@ -38,6 +38,7 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     let refused = all.clone().aggregate(&[], &amounts).await.err().context("text was summed")?;
     ensure!(refused.to_string().contains("id IS NUMBER"), "{refused}");
 
+    Box::pin(mistakes(&docs)).await?;
     let edit = Edit::new().set(&path(["hits", "a.b"]), &Value::Null);
     check_eq!(all.clone().range("n", 1..).update_many(edit).no_ttl().await?, 2);
     let changed = docs.get("1").await?.context("no document")?;
@@ -76,6 +77,29 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     );
     check_eq!(all.delete_many().await?, 3);
     Box::pin(costly_and_copied(client, &format!("{name}-items"))).await
+}
+
+/// The three documents have a number `n`, and keep their fields.
+async fn mistakes(docs: &Collection<Value>) -> Result<()> {
+    let (all, unset) =
+        (docs.search().scan(), || Edit::new().merge(&json!({"plan": {"name": null}, "old": null})));
+    let (misspelled, quoted) = (all.clone().differs("stauts", "paid"), all.clone().filter(r#"n > "0""#));
+    for (result, advice) in [
+        (misspelled.clone().delete_many().await.map(drop), "stauts"),
+        (misspelled.clone().update_many(unset()).await.map(drop), "stauts"),
+        (all.clone().filter("plan.nme = null").update_many(unset()).await.map(drop), "plan.nme"),
+        (quoted.clone().delete_many().await.map(drop), "without quotes"),
+        (Box::pin(quoted.page()).await.map(drop), "without quotes"),
+        (docs.query().filter(r#"id = "1" AND n = "1""#).count().await.map(drop), "write the value as 1"),
+    ] {
+        ensure!(
+            matches!(&result, Err(error @ Error::Invalid(_)) if error.to_string().contains(advice)),
+            "{result:?}"
+        );
+    }
+    check_eq!(all.clone().filter("plan.name = null AND old != 1").update_many(unset()).await?, 3);
+    check_eq!(misspelled.strict(false).update_many(Edit::new().merge(&json!({"plan": null}))).await?, 3);
+    Ok(())
 }
 
 async fn costly_and_copied(client: &Client, name: &str) -> Result<()> {

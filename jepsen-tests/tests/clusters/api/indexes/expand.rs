@@ -113,7 +113,7 @@ async fn commands(http: &Http) -> Result<()> {
     Ok(())
 }
 
-/// A document that names more than a response holds gets nulls and a warning, and the listing goes on.
+/// A page ends before a document that names more than a response holds, and the refusal of the next names it.
 async fn huge_array(http: &Http) -> Result<()> {
     for (id, n, copies) in
         [("many", 3, json!(vec![1; EXPAND_TARGETS_MAX + 1])), ("large", 7, json!(vec!["ann"; 20]))]
@@ -121,47 +121,30 @@ async fn huge_array(http: &Http) -> Result<()> {
         let memo = json!({"n": n, "back": n, "by": "ann", "copies": copies});
         http.put(&format!("/v1/memos/{id}"), &memo).expect(201).await?;
     }
-    for mut body in [json!({"filter": "n >= 0", "orderBy": "n"}), json!({"scan": true, "orderBy": "back"})] {
+    for (mut body, culprit) in [
+        (json!({"filter": "n >= 2", "orderBy": "n"}), "many"),
+        (json!({"filter": "back >= 6", "scan": true, "orderBy": "back"}), "large"),
+    ] {
         body["expand"] = json!({"copies": true, "signer": ["name"]});
-        let (mut whole, mut warnings) = (0, Vec::new());
-        loop {
-            let page = query(http, "memos", &body).await?;
-            for item in page["items"].as_array().context("no items")? {
-                if item["id"] == "many" || item["id"] == "large" {
-                    check_eq!(item["expanded"], json!({"copies": null, "signer": null}));
-                    warnings.push(
-                        page["warnings"][0]
-                            .as_str()
-                            .is_some_and(|text| text.contains(&item["id"].to_string())),
-                    );
-                } else {
-                    whole += usize::from(item["expanded"]["signer"]["name"] == "Ann");
-                }
-            }
-            let Some(token) = page.get("nextPageToken") else { break };
-            body["pageToken"] = token.clone();
-        }
-        check_eq!((whole, warnings), (MEMOS, vec![true; 2]), "{body}");
+        let mut page = query(http, "memos", &body).await?;
+        check_eq!(page["items"][0]["expanded"]["signer"]["name"], "Ann");
+        body["pageToken"] = page["nextPageToken"].take();
+        let detail = http.post("/v1/memos:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?.detail;
+        ensure!(detail.contains(&format!("{culprit:?}")) && detail.contains("expand fewer"), "{detail}");
     }
     Ok(())
 }
 
-/// No page can end between these two documents, so they get nulls together.
+/// No page can end between these two documents.
 async fn huge_array_among_long_values(http: &Http) -> Result<()> {
-    for (id, copies) in [("long1", EXPAND_TARGETS_MAX + 1), ("long2", 1)] {
+    for (id, copies) in [("long1", 1), ("long2", EXPAND_TARGETS_MAX + 1)] {
         let memo = json!({"title": format!("{}{id}", "a".repeat(5000)), "copies": vec![1; copies]});
         http.put(&format!("/v1/memos/{id}"), &memo).expect(201).await?;
     }
-    http.put("/v1/memos/short", &json!({"title": "b", "copies": []})).expect(201).await?;
-    let mut body =
+    let body =
         json!({"scan": true, "filter": "title != null", "orderBy": "title", "expand": {"copies": true}});
-    let first = query(http, "memos", &body).await?;
-    check_eq!(
-        [0, 1].map(|position| first["items"][position]["expanded"].clone()),
-        [(); 2].map(|()| json!({"copies": null}))
-    );
-    body["pageToken"] = first["nextPageToken"].clone();
-    check_eq!(query(http, "memos", &body).await?["items"][0]["id"], "short");
+    let detail = http.post("/v1/memos:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?.detail;
+    ensure!(detail.contains("long2"), "{detail}");
     Ok(())
 }
 

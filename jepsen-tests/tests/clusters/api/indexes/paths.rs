@@ -6,18 +6,20 @@ use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
-use jepsen_tests::http::{Call, Http};
+use jepsen_tests::http::{Call, Http, segment};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
+use self::Verdict::{Refused, Right, Warned};
 use super::{index_path, indexed, load, members, read};
 
 pub async fn run(http: &Http) -> Result<()> {
     let mut cases = Cases::new();
     cases.run("a reported id finds its document", ids(http)).await;
     cases.run("misread paths in queries", queries(http)).await;
-    cases.run("first-day mistakes get a warning", first_day(http)).await;
+    cases.run("first-day mistakes are refused or get a warning", first_day(http)).await;
     cases.run("a mistake widens no write by filter", guarded_writes(http)).await;
+    cases.run("a mistaken type is refused on every route", mistyped(http)).await;
     cases.run("definitions get the warnings of queries", doubted_definitions(http)).await;
     cases.run("misread paths in writes", writes(http)).await;
     cases.run("misread paths in definitions", definitions(http)).await;
@@ -38,19 +40,36 @@ async fn shows(call: Call<'_>, kind: impl Into<ProblemKind> + Copy, spelling: &s
     Ok(())
 }
 
-/// Posts a request that gets a warning with this `advice`, and a refusal if it is strict. Returns the items.
-pub async fn warns(http: &Http, path: &str, body: &Value, advice: Option<&str>) -> Result<Value> {
-    let mut reply = http.post(path, body).expect(200).await?.json()?;
-    let mut strict = body.clone();
-    strict["strict"] = json!(true);
-    if let Some(advice) = advice {
-        ensure!(reply["warnings"][0].as_str().is_some_and(|text| text.contains(advice)), "{body}: {reply}");
-        shows(http.post(path, &strict), ProblemType::BadParameter, advice).await?;
-    } else {
-        ensure!(reply.get("warnings").is_none(), "{body}: {reply}");
-        http.post(path, &strict).expect(200).await?;
+/// What a query gets by default, with a part of the advice.
+#[derive(Clone, Copy)]
+pub enum Verdict<'a> {
+    Right,
+    Warned(&'a str),
+    Refused(&'a str),
+}
+
+/// Posts a request with each value of `strict`, which makes any mistake a refusal or a warning. Returns the items.
+pub async fn judged(http: &Http, path: &str, body: &Value, verdict: Verdict<'_>) -> Result<Value> {
+    let (mut body, mut items) = (body.clone(), Value::Null);
+    for strict in [None, Some(true), Some(false)] {
+        body["strict"] = json!(strict);
+        let advice = match (verdict, strict) {
+            (Right, _) => None,
+            (Warned(advice), None) | (Warned(advice) | Refused(advice), Some(false)) => Some(advice),
+            (Warned(advice) | Refused(advice), _) => {
+                shows(http.post(path, &body), ProblemType::BadParameter, advice).await?;
+                continue;
+            }
+        };
+        let mut reply = http.post(path, &body).expect(200).await?.json()?;
+        let warning = reply["warnings"][0].as_str();
+        ensure!(
+            advice.map_or(warning.is_none(), |advice| warning.is_some_and(|text| text.contains(advice))),
+            "{body}: {reply}"
+        );
+        items = reply["items"].take();
     }
-    Ok(reply["items"].take())
+    Ok(items)
 }
 
 fn deletion<'a>(http: &'a Http, keys: &Value) -> Call<'a> {
@@ -65,176 +84,229 @@ async fn first_day(http: &Http) -> Result<()> {
         "items": [{"sku": "x"}], "active": true});
     load(http, "parcels", [parcel]).await?;
     let whole_day = r#"at >= TIMESTAMP "2024-01-05" AND at <= TIMESTAMP "2024-01-05 23:59:59.999999""#;
-    for (filter, matches, advice) in [
-        (r#"Status = "new""#, 0, Some("as in status")),
-        ("Addr.City = null", 1, Some("as in addr.city")),
-        (r#"o.status = "new""#, 0, Some("as in status")),
-        (r#"addr/city = "Rome""#, 0, Some("as in addr.city")),
-        (r#"addr = "Rome""#, 0, Some("addr.city = VALUE")),
-        (r#"at = "2024-01-05""#, 0, Some(whole_day)),
-        (r#"at < "2024-01-05 11:00""#, 0, Some(r#"write TIMESTAMP "2024-01-05 11:00""#)),
-        (r#"at > "01/05/2024""#, 1, Some("the year first")),
-        (r#"at > "20240101""#, 0, Some("as text")),
-        ("created_at = 1", 0, Some("as in createdAt")),
-        ("userId = 7", 0, Some("as in user_id")),
-        ("GRÖSSE = 1", 0, Some("as in größe")),
-        (r#"parcels.status = "new""#, 0, Some("as in status")),
-        (r#"data.status = "new""#, 0, Some("as in status")),
-        ("total-cost > 0", 0, Some("no expressions")),
-        (r#"id = "0" AND total = "2""#, 0, Some("write the value as 2")),
-        (r#""due date" = "2024-01-05""#, 0, Some(r#"write .["due date"] >= TIMESTAMP"#)),
-        ("dueDate = 1", 0, Some(r#"as in .["due date"]"#)),
-        (r#""my tags" = "a""#, 0, Some(r#"write .["my tags"]:VALUE"#)),
-        (r#".["due date"] >= TIMESTAMP "2024-01-05" AND .["my tags"]:"a""#, 1, None),
-        (whole_day, 1, None),
-        (r#"day = "2024-01-05" AND at >= "2024-01-05" AND at < "2024-01-05T11:00:00Z""#, 1, None),
-        ("deletedAt = null AND sender.status = null AND .Status = null", 1, None),
-        (r#"addr = "Rome" OR addr.city = "Rome""#, 1, None),
+    for (filter, matches, verdict) in [
+        (r#"Status = "new""#, 0, Warned("as in status")),
+        ("Addr.City = null", 1, Warned("as in addr.city")),
+        (r#"o.status = "new""#, 0, Warned("as in status")),
+        (r#"addr/city = "Rome""#, 0, Warned("as in addr.city")),
+        (r#"addr = "Rome""#, 0, Refused("addr.city = VALUE")),
+        (r#"at = "2024-01-05""#, 0, Refused(whole_day)),
+        (r#"at < "2024-01-05 11:00""#, 0, Refused(r#"write TIMESTAMP "2024-01-05 11:00""#)),
+        (r#"at > "01/05/2024""#, 1, Warned("the year first")),
+        (r#"at > "20240101""#, 0, Refused("as text")),
+        ("created_at = 1", 0, Warned("as in createdAt")),
+        ("userId = 7", 0, Warned("as in user_id")),
+        ("GRÖSSE = 1", 0, Warned("as in größe")),
+        (r#"parcels.status = "new""#, 0, Warned("as in status")),
+        (r#"data.status = "new""#, 0, Warned("as in status")),
+        ("total-cost > 0", 0, Warned("no expressions")),
+        (r#"id = "0" AND total = "2""#, 0, Refused("write the value as 2")),
+        (r#""due date" = "2024-01-05""#, 0, Refused(r#"write .["due date"] >= TIMESTAMP"#)),
+        ("dueDate = 1", 0, Warned(r#"as in .["due date"]"#)),
+        (r#""my tags" = "a""#, 0, Refused(r#"write .["my tags"]:VALUE"#)),
+        (r#".["due date"] >= TIMESTAMP "2024-01-05" AND .["my tags"]:"a""#, 1, Right),
+        (whole_day, 1, Right),
+        (r#"day = "2024-01-05" AND at >= "2024-01-05" AND at < "2024-01-05T11:00:00Z""#, 1, Right),
+        ("deletedAt = null AND sender.status = null AND .Status = null", 1, Right),
+        (r#"addr = "Rome" OR addr.city = "Rome""#, 1, Right),
     ] {
         let items =
-            warns(http, "/v1/parcels:query", &json!({"filter": filter, "scan": true}), advice).await?;
+            judged(http, "/v1/parcels:query", &json!({"filter": filter, "scan": true}), verdict).await?;
         check_eq!(items.as_array().map(Vec::len), Some(matches), "{filter}");
     }
     let unindexed = json!({"filter": r#"Sent = "x""#});
     shows(http.post("/v1/parcels:query", &unindexed), ProblemKind::NO_INDEX, "sent in place of Sent").await?;
     // The index finds nothing, so the query itself reads no document.
-    warns(http, "/v1/parcels:query", &json!({"filter": r#"sent = "2024-01-05""#}), Some("the whole day"))
+    judged(http, "/v1/parcels:query", &json!({"filter": r#"sent = "2024-01-05""#}), Refused("the whole day"))
         .await?;
-    warns(http, "/v1/parcels:query", &json!({"orderBy": "At", "scan": true}), Some("as in at")).await?;
+    judged(http, "/v1/parcels:query", &json!({"orderBy": "At", "scan": true}), Warned("as in at")).await?;
     let groups =
-        warns(http, "/v1/parcels:aggregate", &json!({"groupBy": ["$status"]}), Some("as in status")).await?;
+        judged(http, "/v1/parcels:aggregate", &json!({"groupBy": ["$status"]}), Warned("as in status"))
+            .await?;
     check_eq!(groups[0]["group"], json!({"$status": null}));
     let counted =
         http.get("/v1/parcels:count?filter=id%3D%220%22%20AND%20Status%3D1").expect(200).await?.json()?;
     ensure!(counted["count"] == 0 && counted["warnings"].to_string().contains("as in status"), "{counted}");
 
-    warns(
+    judged(
         http,
         "/v1/parcels:query",
         &json!({"orderBy": "created_at", "scan": true}),
-        Some("as in createdAt"),
+        Warned("as in createdAt"),
     )
     .await?;
-    for (field, advice) in [("price", Some("store numbers")), ("total", None), ("status", None)] {
-        warns(http, "/v1/parcels:aggregate", &json!({"select": {"top": {"max": field}}}), advice).await?;
+    for (field, verdict) in [("price", Warned("store numbers")), ("total", Right), ("status", Right)] {
+        judged(http, "/v1/parcels:aggregate", &json!({"select": {"top": {"max": field}}}), verdict).await?;
     }
     for route in ["/v1/parcels", "/v1/parcels:count"] {
-        for (filter, is_doubtful) in [
-            ("sent%3D%222024-01-05%22", true),
-            ("sent%20IN%20(%222024-01-05%22)", true),
-            ("sent%3E%222024-01-05%22", false),
-        ] {
-            let reply = http.get(&format!("{route}?filter={filter}")).expect(200).await?.json()?;
-            check_eq!(
-                reply["warnings"].to_string().contains("the whole day"),
-                is_doubtful,
-                "{route} {filter}"
-            );
+        for filter in ["sent%3D%222024-01-05%22", "sent%20IN%20(%222024-01-05%22)"] {
+            shows(http.get(&format!("{route}?filter={filter}")), ProblemType::BadParameter, "the whole day")
+                .await?;
         }
+        check_eq!(
+            read(http, &format!("{route}?filter=sent%3E%222024-01-05%22"), "warnings").await?,
+            Value::Null
+        );
     }
-    for (filter, is_refused) in [
-        (r#"at < "2024/02/01""#, true),
-        (r#"ci.status = null AND at < "Feb 1, 2024""#, true),
-        (r#""total * cost" != 2"#, true),
-        ("ci.status = null", true),
-        ("Status = null", true),
-        ("total-cost = null", true),
-        (r#""total * cost" = null"#, true),
-        (r#"_id NOT IN ("1")"#, true),
-        (r#"NOT items.sku:"x""#, true),
-        (r#"items.sku != "x""#, true),
-        ("items.sku = null", true),
-        (r#""my tags" != "a""#, true),
-        (r#"user_id != "7""#, true),
-        (r#"active != "true""#, true),
-        (r#"a != true AND b != true AND c != true AND d != true AND user_id != "7""#, true),
-        (r#"Status != "paid""#, true),
-        (r#"ci.status != "ok" AND userId != 7"#, true),
-        ("total-cost != 0", true),
-        (r#"data.status != "ok""#, true),
-        (r#"NOT total >= TIMESTAMP "2020-01-01""#, true),
-        (r#"at != "2024-01-05""#, true),
-        (r#"status NOT LIKE "n*""#, true),
-        ("Status = null AND total = 9", false),
-        (r#"created_at < "2024-02-01" OR total = 2"#, false),
+    for filter in [
+        r#"at < "2024/02/01""#,
+        r#"ci.status = null AND at < "Feb 1, 2024""#,
+        r#""total * cost" != 2"#,
+        "ci.status = null",
+        "Status = null",
+        "total-cost = null",
+        r#""total * cost" = null"#,
+        r#"_id NOT IN ("1")"#,
+        r#"NOT items.sku:"x""#,
+        r#"items.sku != "x""#,
+        "items.sku = null",
+        r#""my tags" != "a""#,
+        r#"user_id != "7""#,
+        r#"active != "true""#,
+        r#"a != true AND b != true AND c != true AND d != true AND user_id != "7""#,
+        r#"Status != "paid""#,
+        r#"ci.status != "ok" AND userId != 7"#,
+        "total-cost != 0",
+        r#"data.status != "ok""#,
+        r#"NOT total >= TIMESTAMP "2020-01-01""#,
+        r#"at != "2024-01-05""#,
+        r#"status NOT LIKE "n*""#,
+        "Status = null AND total = 9",
+        r#"created_at < "2024-02-01" OR total = 2"#,
     ] {
         let mut keys = json!({"filter": filter, "scan": true, "fields": []});
-        if is_refused {
-            shows(deletion(http, &keys), ProblemType::BadParameter, "strict: false").await?;
-            keys["strict"] = json!(false);
-        }
+        shows(deletion(http, &keys), ProblemType::BadParameter, "strict: false").await?;
+        keys["strict"] = json!(false);
         let reply = deletion(http, &keys).expect(200).await?.json()?;
         ensure!(reply.get("warnings").is_some(), "{filter}: {reply}");
     }
-    // No document has the number 3, so nothing shows that it was meant.
-    deletion(http, &json!({"filter": r#"total != "3""#, "scan": true, "fields": []})).expect(200).await?;
 
     // Advice comes only from the documents that the request may read.
     http.create_collection("depots", &json!({"sortKey": true})).await?;
     http.put("/v1/depots/own/1", &json!({"n": 1})).expect(201).await?;
     http.put("/v1/depots/other/1", &json!({"status": "new", "at": at})).expect(201).await?;
-    let prying = json!({"filter": r#"Status = "new" OR at = "2024-01-05""#});
-    warns(http, "/v1/depots/own:query", &prying, None).await?;
-    warns(http, "/v1/depots/other:query", &prying, Some("as in status")).await?;
+    for (filter, verdict) in
+        [(r#"Status = "new""#, Warned("as in status")), (r#"at = "2024-01-05""#, Refused("the whole day"))]
+    {
+        judged(http, "/v1/depots/own:query", &json!({"filter": filter}), Right).await?;
+        judged(http, "/v1/depots/other:query", &json!({"filter": filter}), verdict).await?;
+    }
     Ok(())
 }
 
 async fn guarded_writes(http: &Http) -> Result<()> {
     const PATH: &str = "/v1/signups:query";
     http.create_collection("signups", &json!({})).await?;
-    let signup = |n: usize| if n == 0 { json!({"verifiedAt": 1, "note": null}) } else { json!({}) };
+    let signup = |n: usize| match n {
+        0 => json!({"verifiedAt": 1, "note": null, "lines": [{}, {"sku": "b"}], "source": "ad"}),
+        _ => json!({"source": "mail"}),
+    };
     load(http, "signups", (0..100).map(signup)).await?;
     let keys = |filter: &str| json!({"filter": filter, "scan": true, "fields": [], "pageSize": 30});
 
-    // Only one document shows the mistake, whichever page it is on.
-    let mut query = keys("verified_at = null");
-    loop {
-        let answer = http.post(PATH, &query).header("prefer", "any-order, deletion").send().await?;
-        let page = answer.json()?;
-        if answer.status == 400 {
-            ensure!(page["detail"].to_string().contains("as in verifiedAt"), "{page}");
-            break;
-        }
-        ensure!(page["nextPageToken"].is_string() && !members(&page, "id").contains(&json!("0")), "{page}");
-        query["pageToken"] = page["nextPageToken"].clone();
-    }
-
-    // The first page shows neither mistake.
-    http.create_collection("passes", &json!({"sortKey": true})).await?;
-    http.put("/v1/passes/a/1", &json!({})).expect(201).await?;
-    http.put("/v1/passes/a/2", &json!({})).expect(201).await?;
-    let mut first =
-        json!({"filter": r#"paid_at = null AND NOT until > "31/12/2040""#, "fields": [], "pageSize": 1});
-    let page =
-        http.post("/v1/passes/a:query", &first).header("prefer", "any-order").expect(200).await?.json()?;
-    http.put("/v1/passes/a/2", &json!({"paidAt": 1, "until": "2030-01-05T10:00:00Z"})).send().await?;
-    let mut second = first.clone();
-    second["pageToken"] = page["nextPageToken"].clone();
-    let page =
-        http.post("/v1/passes/a:query", &second).header("prefer", "any-order").expect(200).await?.json()?;
-    check_eq!(page["warnings"].as_array().map(Vec::len), Some(2), "{page}");
-    first["filter"] = json!(r#"until = null OR until < "31/12/2024""#);
-    let refused = http.post("/v1/passes/a:query", &first).header("prefer", "any-order, deletion");
-    shows(refused, ProblemType::BadParameter, "the year first").await?;
-
-    for (filter, is_refused) in [
-        (r#"stauts != "paid""#, true),
-        (".stauts = null", true),
-        ("verifiedAt = null AND note = null", false),
-        (r#"stauts = "paid" OR verifiedAt = 1"#, false),
-        ("stauts = null AND verifiedAt = 2", false),
+    let refusal = Some("no document was found with");
+    for (filter, changes, advice) in [
+        (r#"stauts != "paid""#, "", refusal),
+        (".stauts = null", "", refusal),
+        (r#"NOT .lines[].skew:"a""#, "", refusal),
+        (r#"stauts != "paid""#, "status", refusal),
+        ("plan.name = null", "plan.tier", refusal),
+        (r#"sorce = "ad""#, "", Some("as in source")),
+        (r#"source != "ad" OR verifiedAt != "yes""#, "", Some("is no string")),
+        ("source > 1", "", Some("is a string")),
+        // One document has each of these, whichever page it is on.
+        (r#"verifiedAt = null AND note = null AND NOT .lines[].sku:"a""#, "", None),
+        // A cleanup that runs again, and a filter that matches nothing.
+        ("expired = true", "", None),
+        ("stauts = null AND verifiedAt = 2", "", None),
+        // A backfill, and migrations that run again.
+        ("plan.name = null", "a&plan", None),
+        (r#".["a,b"] = null"#, "a%2Cb", None),
+        ("Source != null", "Source", None),
+        (r#"verifiedAt = "1""#, "verifiedAt", None),
     ] {
         let mut query = keys(filter);
-        let strict = http.post(PATH, &query).header("prefer", "any-order, handling=strict");
-        if is_refused {
-            shows(strict, ProblemType::BadParameter, "no document was found with").await?;
-        } else {
-            strict.expect(200).await?;
+        let update = format!("any-order, handling=strict, changes={changes}");
+        for prefer in
+            [update.as_str(), "any-order, deletion"].into_iter().take(1 + usize::from(changes.is_empty()))
+        {
+            let call = http.post(PATH, &query).header("prefer", prefer);
+            if let Some(advice) = advice {
+                shows(call, ProblemType::BadParameter, advice).await?;
+            } else {
+                check_eq!(call.expect(200).await?.json()?["warnings"], Value::Null, "{filter}");
+            }
         }
+        query["strict"] = json!(false);
         http.post(PATH, &query).header("prefer", "any-order, deletion").expect(200).await?;
-        // A read may ask for a field that no document has yet.
-        query["strict"] = json!(true);
-        http.post(PATH, &query).expect(200).await?;
+    }
+    // A read may ask for a field that no document has yet.
+    check_eq!(judged(http, PATH, &keys(r#"sorce = "ad""#), Right).await?, json!([]));
+
+    http.create_collection("passes", &json!({"sortKey": true})).await?;
+    let delete = |body: &Value| http.post("/v1/passes/a:query", body).header("prefer", "any-order, deletion");
+    let mut expired =
+        json!({"filter": r#"until = null OR until < "31/12/2024""#, "fields": [], "pageSize": 1});
+    // An empty partition has no field, but nothing to lose either.
+    delete(&expired).expect(200).await?;
+    http.put("/v1/passes/a/1", &json!({})).expect(201).await?;
+    http.put("/v1/passes/a/2", &json!({})).expect(201).await?;
+    shows(delete(&expired), ProblemType::BadParameter, "no document was found with").await?;
+    // Another partition shows that the name is right. Only the second page shows how times are written.
+    http.put("/v1/passes/b/1", &json!({"until": null})).expect(201).await?;
+    let page = delete(&expired).expect(200).await?.json()?;
+    http.put("/v1/passes/a/2", &json!({"until": "2030-01-05T10:00:00Z"})).send().await?;
+    shows(delete(&expired), ProblemType::BadParameter, "the year first").await?;
+    expired["pageToken"] = page["nextPageToken"].clone();
+    shows(delete(&expired), ProblemType::BadParameter, "the year first").await
+}
+
+async fn mistyped(http: &Http) -> Result<()> {
+    http.create_collection("pupils", &json!({"sortKey": true})).await?;
+    let class = json!({"field": "classId", "to": "parcels"});
+    let declared = http.put("/admin/v1/collections/pupils/references/class", &class).send().await?;
+    ensure!(declared.status < 300, "{}", declared.json()?);
+    let by_year = json!({"fields": [{"field": "year", "type": "number"}], "scope": "partition"});
+    jepsen_tests::cluster::indexes::create(http, "pupils", "byYear", &by_year).await?;
+    let pupil = json!({"age": 9, "tags": ["a"], "pets": [{"kind": "cat"}], "at": "2024-01-05T10:00:00Z", "classId": "0"});
+    let odd =
+        json!({"age": "9", "tags": "b", "pets": {"kind": "dog"}, "at": "2024-01-05", "class": {"name": "b"}});
+    for (key, document) in [("all/1", &pupil), ("mixed/1", &pupil), ("mixed/2", &odd)] {
+        http.put(&format!("/v1/pupils/{key}"), document).expect(201).await?;
+    }
+    for (filter, advice, is_proven) in [
+        (r#"age > "98""#, "write 98 without quotes", false),
+        (r#"age > 1 AND age < "30""#, "write 30 without quotes", false),
+        (r#"tags = "a""#, "tags:VALUE", false),
+        (r#"pets.kind = "cat""#, ".pets[].kind:VALUE", false),
+        (r#"at = "2024-01-06""#, "the whole day", false),
+        (r#"class.name = "a""#, "past the reference", false),
+        (r#"year != "1""#, "write the value as 1", true),
+        (r#"classId.name != "a""#, "past the reference", true),
+    ] {
+        let count = json!({"filter": filter, "select": {"n": {"count": true}}});
+        // One odd document makes the filter right for its partition, and an empty partition shows no mistake.
+        for partition in ["all", "mixed", "empty"] {
+            let is_refused = is_proven || partition == "all";
+            let verdict = if is_refused { Refused(advice) } else { Right };
+            judged(http, &format!("/v1/pupils/{partition}:query"), &json!({"filter": filter}), verdict)
+                .await?;
+            judged(http, &format!("/v1/pupils/{partition}:aggregate"), &count, verdict).await?;
+            for route in ["pupils", "pupils:count"] {
+                let url =
+                    format!("/v1/{route}?filter={}", segment(&format!("id = {partition:?} AND {filter}")));
+                if is_refused {
+                    shows(http.get(&url), ProblemType::BadParameter, advice).await?;
+                } else {
+                    http.get(&url).expect(200).await?;
+                }
+            }
+        }
+    }
+    for field in ["classId.name", "class.name"] {
+        let verdict = Refused("past the reference");
+        judged(http, "/v1/pupils/all:query", &json!({"orderBy": field}), verdict).await?;
+        judged(http, "/v1/pupils/all:aggregate", &json!({"groupBy": [field]}), verdict).await?;
     }
     Ok(())
 }
@@ -298,18 +370,21 @@ async fn queries(http: &Http) -> Result<()> {
     ] {
         shows(http.post("/v1/baskets:query", &query), ProblemType::BadParameter, spelling).await?;
     }
-    for (query, spelling) in [
-        (json!({"filter": r#"items.sku != "pen""#, "scan": true, "orderBy": "price"}), ".items[].sku:VALUE"),
-        (json!({"filter": r#"code = "a" AND items.0.qty = 1"#}), "as in .items[0].qty"),
-        (json!({"filter": r#"tags != "x""#, "scan": true}), "tags:VALUE"),
-        (json!({"filter": r#"_id = "0""#, "scan": true}), "as in id"),
-        (json!({"filter": r#""$.price" = 2"#, "scan": true}), "as in price"),
+    for (query, verdict) in [
+        (
+            json!({"filter": r#"items.sku != "pen""#, "scan": true, "orderBy": "price"}),
+            Warned(".items[].sku:VALUE"),
+        ),
+        (json!({"filter": r#"code = "a" AND items.0.qty = 1"#}), Refused("as in .items[0].qty")),
+        (json!({"filter": r#"tags != "x""#, "scan": true}), Warned("tags:VALUE")),
+        (json!({"filter": r#"_id = "0""#, "scan": true}), Warned("as in id")),
+        (json!({"filter": r#""$.price" = 2"#, "scan": true}), Warned("as in price")),
     ] {
-        warns(http, "/v1/baskets:query", &query, Some(spelling)).await?;
+        judged(http, "/v1/baskets:query", &query, verdict).await?;
     }
     // One document has the literal name, and another an array.
     let mixed = json!({"filter": "tags[0] = 1", "scan": true});
-    warns(http, "/v1/baskets:query", &mixed, Some("as in .tags[0]")).await?;
+    judged(http, "/v1/baskets:query", &mixed, Warned("as in .tags[0]")).await?;
     let unindexed = json!({"filter": "items[0].qty = 1"});
     shows(http.post("/v1/baskets:query", &unindexed), ProblemKind::NO_INDEX, "as in .items[0].qty").await?;
     for aggregate in [json!({"select": {"t": {"sum": "qty * price"}}}), json!({"groupBy": ["round(price)"]})]

@@ -7,7 +7,8 @@ use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
 use serde_json::json;
 
-use super::paths::warns;
+use super::paths::Verdict::{Refused, Right, Warned};
+use super::paths::judged;
 
 pub async fn run(http: &Http) -> Result<()> {
     http.create_collection("talks", &json!({})).await?;
@@ -61,34 +62,31 @@ async fn misspelled(http: &Http) -> Result<()> {
         let talk = json!({"room": "12", "seats": 20, "title": "Rust", "full": true, "code": code});
         http.put(&format!("/v1/talks/{id}"), &talk).expect(201).await?;
     }
-    for (filter, scan, advice) in [
-        (r#"seats > "18""#, true, Some("write 18 without quotes")),
-        (r#"room = "12" AND seats NOT IN ("20")"#, false, Some("write the value as 20")),
-        ("full = 1", true, Some("write the value as true")),
-        (r#"full > "false""#, true, Some("write false without quotes")),
-        (r#"title LIKE "R*""#, true, Some(r#""R%""#)),
-        (r#"title LIKE "^R""#, true, Some(r#""R%""#)),
-        ("room = 12", false, Some(r#"write the value as "12""#)),
-        (r#"seats > TIMESTAMP "2026-03-01""#, true, Some("compare it with a number")),
+    for (filter, scan, verdict) in [
+        (r#"seats > "18""#, true, Refused("write 18 without quotes")),
+        (r#"room = "12" AND seats IN ("20")"#, false, Refused("write the value as 20")),
+        (r#"room = "12" AND seats NOT IN ("20")"#, false, Warned("write the value as 20")),
+        ("full = 1", true, Refused("write the value as true")),
+        (r#"full = "true""#, true, Refused("write the value as true")),
+        (r#"full > "false""#, true, Refused("write false without quotes")),
+        (r#"title LIKE "R*""#, true, Refused(r#""R%""#)),
+        (r#"title LIKE "^R""#, true, Refused(r#""R%""#)),
+        ("room = 13", false, Refused(r#"write the value as "13""#)),
+        (r#"seats > TIMESTAMP "2026-03-01""#, true, Refused("compare it with a number")),
         // Their results are right.
-        ("room = 13", false, None),
-        (r#"seats = "21""#, true, None),
-        (r#"seats > "true""#, true, None),
-        (r#"code = "7""#, true, None),
-        (r#""title" ILIKE "*""#, true, None),
-        (r#"seats > "18" AND seats IS STRING"#, true, None),
-        (r#"title LIKE "R\\*""#, true, None),
+        (r#"seats = "21""#, true, Right),
+        (r#"seats > "true""#, true, Right),
+        (r#"code = "7""#, true, Right),
+        (r#""title" ILIKE "*""#, true, Right),
+        (r#"seats > "18" AND seats IS STRING"#, true, Right),
+        (r#"title LIKE "R\\*""#, true, Right),
     ] {
-        let query = json!({"filter": filter, "scan": scan});
+        let query = json!({"filter": filter, "scan": scan, "fields": []});
         let count = json!({"filter": filter, "scan": scan, "select": {"n": {"count": true}}});
         for (path, body) in [("/v1/talks:query", query), ("/v1/talks:aggregate", count)] {
-            warns(http, path, &body, advice).await?;
+            judged(http, path, &body, verdict).await?;
         }
     }
-    let migrated = json!({"filter": r#"full = "true""#, "scan": true, "fields": []});
-    warns(http, "/v1/talks:query", &migrated, None).await?;
-    let checked = json!({"filter": r#"full = "true""#, "scan": true});
-    check_eq!(warns(http, "/v1/talks:query", &checked, Some("write the value as true")).await?, json!([]));
     for (measure, advice) in [(json!({"count": "*"}), "must be true"), (json!({"sum": 1}), "must be a field")]
     {
         let body = json!({"select": {"n": measure}});
