@@ -24,6 +24,9 @@ mod indexes;
 mod references;
 mod subscriptions;
 mod tokens;
+mod violations;
+
+pub use violations::Violations;
 
 /// Administration; made by [`Client::admin`](crate::Client::admin). It needs a router, also for clients
 /// whose data goes directly to nodes.

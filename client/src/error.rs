@@ -11,6 +11,7 @@ use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::escape;
 use borough_proto::problem::{FullProblem, ProblemKind};
 
+use crate::admin::Violations;
 use crate::batch::ItemKey;
 use crate::document::Etag;
 
@@ -194,6 +195,15 @@ pub enum Error {
     #[error("{refusal}")]
     #[non_exhaustive]
     RuleViolation { rule: String, refusal: Box<Refusal> },
+    /// Stored documents do not fit an index or a reference. **It exists**, and its build or check ends by itself once they
+    /// are repaired.
+    #[error("{subject} does not hold for these documents:\n{violations}")]
+    #[non_exhaustive]
+    Violated {
+        /// Such as `index users/byEmail`.
+        subject: String,
+        violations: Violations,
+    },
     /// A [`WriteMany`](crate::WriteMany) failed after it had changed `count` documents, and perhaps more. Its outcome is
     /// unknown, and [`Error::problem`] is that of `source`. Another update could change a document twice.
     #[error(
@@ -321,7 +331,7 @@ impl Error {
             | Self::Transport { outcome, .. }
             | Self::Decode { outcome, .. } => *outcome,
             Self::Encode { .. } | Self::NeedsRouter { .. } => Outcome::NotApplied,
-            Self::BodyDropped { .. } => Outcome::Applied,
+            Self::BodyDropped { .. } | Self::Violated { .. } => Outcome::Applied,
             Self::PartlyDeleted { .. } | Self::Incomplete { .. } => Outcome::Unknown,
             other => other.refusal().map_or(Outcome::NotApplied, |refusal| refusal.problem.outcome),
         }
@@ -354,6 +364,7 @@ impl Error {
             | Self::Encode { .. }
             | Self::BodyDropped { .. }
             | Self::RuleViolation { .. }
+            | Self::Violated { .. }
             | Self::Incomplete { .. }
             | Self::PartlyDeleted { .. }
             | Self::NeedsRouter { .. } => false,
@@ -398,6 +409,7 @@ impl Error {
             | Self::Decode { .. }
             | Self::Encode { .. }
             | Self::BodyDropped { .. }
+            | Self::Violated { .. }
             | Self::NeedsRouter { .. } => None,
         }
     }
@@ -477,6 +489,7 @@ impl Error {
             | Self::Encode { .. }
             | Self::BodyDropped { .. }
             | Self::RuleViolation { .. }
+            | Self::Violated { .. }
             | Self::Incomplete { .. }
             | Self::PartlyDeleted { .. }
             | Self::NeedsRouter { .. } => {}

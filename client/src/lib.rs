@@ -58,7 +58,7 @@ mod session;
 mod transport;
 mod writes;
 
-pub use admin::Admin;
+pub use admin::{Admin, Violations};
 pub use batch::{BatchGet, BatchGetKeys, BatchWrite, ItemKey};
 pub use borough_proto::conditions::{Condition, Severity};
 pub use borough_proto::doctor::{Finding, Level, Report};

@@ -210,7 +210,8 @@ class Run:
                 "files", f"folder{number}", "folder", "folders", random.choice(["cascade", "unset", "restrict"])
             )
             self.wait_for("an orphan to be accepted", plant)
-            self.borough.require("PUT", late.path, late.definition)
+            # Writes may then make new orphans during the check, which it must not miss.
+            self.borough.require("PUT", late.path, late.definition | {"enforceAtOnce": False})
             self.late = late
             self.wait_for("the orphans to be listed", partial(self.lists_orphans, late))
             self.coverage.add("orphan listed")

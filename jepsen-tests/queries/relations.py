@@ -85,8 +85,13 @@ class Reference:
         elif self.is_stored:
             made.append(f"ALTER TABLE {source} ADD {column} text")
         if self.is_array:
+            # A document stays while it names another target, and its link then breaks the foreign key.
+            is_other = "l.key <> s.sort" if source == target else "true"
             made.append(f"""CREATE FUNCTION {links}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
-                DELETE FROM {source} WHERE (id, sort) IN (SELECT id, sort FROM {links} WHERE (id, key) = (OLD.id, OLD.sort));
+                DELETE FROM {source} s
+                WHERE (s.id, s.sort) IN (SELECT id, sort FROM {links} WHERE (id, key) = (OLD.id, OLD.sort))
+                AND NOT EXISTS (SELECT FROM {links} l JOIN {target} t ON (t.id, t.sort) = (l.id, l.key)
+                    WHERE (l.id, l.sort) = (s.id, s.sort) AND {is_other});
                 RETURN NULL; END $$""")
         view = f"""CREATE VIEW {self.relation} AS
             SELECT s.id, s.sort, {position} AS position, s.{column} AS key, t.id AS target_id, t.sort AS target_sort

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::error::Outcome;
+use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{ChangeOptions, CollectionDetails, CollectionPatch, Images};
 use http::header::IF_MATCH;
 use http::{HeaderValue, Method};
@@ -28,12 +28,26 @@ impl Admin {
         self.typed(operation, out, Outcome::Applied).await
     }
 
-    /// Changes the options that `patch` has, and keeps the others. Needs a router of release 0.3 or later.
+    /// Changes the options that `patch` has, and keeps the others.
     ///
     /// # Errors
     /// [`Error::CollectionNotFound`]; [`Error::Conflict`] when the sort key differs, a subscription needs the
     /// changes, or a node is too old.
     pub async fn patch_collection(&self, name: &str, patch: &CollectionPatch) -> Result<CollectionDetails> {
+        let result = self.send_patch(name, patch).await;
+        let kind = result.as_ref().err().and_then(Error::problem).and_then(|problem| problem.problem_type());
+        if patch.rule_changes.is_empty() || kind != Some(ProblemType::MalformedJson) {
+            return result;
+        }
+        // A router of release 0.7 can only replace all rules.
+        let Some(current) = self.describe_collection(name).await? else { return result };
+        let mut whole = patch.clone();
+        whole.resolve_rules(current.rules);
+        whole.rule_changes.clear();
+        self.send_patch(name, &whole).await
+    }
+
+    async fn send_patch(&self, name: &str, patch: &CollectionPatch) -> Result<CollectionDetails> {
         let operation = format!("patch collection {name}");
         let out = Outgoing::write(Method::PATCH, collection_target(&operation, name)?).repeatable();
         let out = out.json(encode(&operation, patch)?);
@@ -71,6 +85,21 @@ impl Admin {
     /// As for [`Self::set_changes`]; [`Error::Invalid`] for a name or a condition that is wrong.
     pub async fn set_rules(&self, name: &str, rules: &BTreeMap<String, String>) -> Result<CollectionDetails> {
         self.set_option(name, "rules", serde_json::json!(rules)).await
+    }
+
+    /// Sets the rules that have a condition, and removes those with `None`. It keeps all others, even if another caller
+    /// changes them meanwhile.
+    ///
+    /// # Errors
+    /// As for [`Self::patch_collection`]; [`Error::Invalid`] for a name or a condition that is wrong.
+    pub async fn change_rules(
+        &self,
+        name: &str,
+        changes: BTreeMap<String, Option<String>>,
+    ) -> Result<CollectionDetails> {
+        let mut patch = CollectionPatch::default();
+        patch.rule_changes = changes;
+        self.patch_collection(name, &patch).await
     }
 
     async fn set_option(

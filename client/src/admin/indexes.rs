@@ -6,6 +6,7 @@ use borough_proto::error::Outcome;
 use borough_proto::http_api::{Index, IndexDefinition, IndexList};
 use http::Method;
 
+use crate::admin::violations::{Build, Definition};
 use crate::admin::{Admin, collection_target};
 use crate::error::{Error, Result};
 use crate::request::encode;
@@ -14,12 +15,31 @@ use crate::transport::rest::{Outgoing, segment};
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(200);
 
 impl Admin {
-    /// Creates an index unless it exists. It is built in the background by [`Index::operation`].
-    /// On an empty collection, the call normally returns it ready.
+    /// Creates an index unless it exists. For a unique index, it [waits](Self::wait_for_index) until that holds.
+    /// Any other is built in the background.
+    ///
+    /// # Errors
+    /// Those of [`Self::start_index`] and [`Self::wait_for_index`].
+    pub async fn put_index(
+        &self,
+        collection: &str,
+        name: &str,
+        definition: &IndexDefinition,
+    ) -> Result<Index> {
+        let mut index = self.start_index(collection, name, definition).await?;
+        if index.unique && !index.is_ready() {
+            self.wait_for_index(collection, name).await?;
+            "ready".clone_into(&mut index.state);
+        }
+        Ok(index)
+    }
+
+    /// Creates an index unless it exists, and leaves its build to [`Index::operation`]. A unique index may accept
+    /// duplicates until it is ready. On an empty collection, the call normally returns it ready.
     ///
     /// # Errors
     /// [`Error::Conflict`] when the name has another definition, or a node is too old.
-    pub async fn put_index(
+    pub async fn start_index(
         &self,
         collection: &str,
         name: &str,
@@ -39,16 +59,20 @@ impl Admin {
         self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
     }
 
-    /// Waits until the index serves queries. There is no overall timeout, and a build waits as long as documents
-    /// violate the index.
+    /// Waits until the index serves queries. There is no overall timeout.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when the build is cancelled.
+    /// [`Error::Violated`] when documents do not fit the index; [`Error::NotFound`] when the build is cancelled.
     pub async fn wait_for_index(&self, collection: &str, name: &str) -> Result<()> {
-        while !self.index(collection, name).await?.is_ready() {
+        let mut build = Build::new(collection, name);
+        loop {
+            let index = self.index(collection, name).await?;
+            if index.is_ready() {
+                return Ok(());
+            }
+            Box::pin(build.check(self, &index.operation, Definition::Index(index.definition()))).await?;
             tokio::time::sleep(POLL_EVERY).await;
         }
-        Ok(())
     }
 
     /// The indexes of a collection, oldest first.

@@ -5,20 +5,40 @@ use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
 use http::Method;
 
 use crate::admin::indexes::POLL_EVERY;
+use crate::admin::violations::{Build, Definition};
 use crate::admin::{Admin, collection_target};
 use crate::error::{Error, Result};
 use crate::request::encode;
 use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
-    /// Creates a reference unless it exists. With `on_delete`, it is enforced once [`Reference::operation`] has checked
-    /// the existing documents, or [at once](ReferenceDefinition::enforce_at_once()). From data format 7, this also changes
-    /// the action of an enforced reference.
+    /// Creates a reference unless it exists, or changes the action of an enforced one. With `on_delete`, it
+    /// [waits](Self::wait_for_reference) until that holds, unless the definition accepts
+    /// [older orphans](ReferenceDefinition::enforce_at_once()).
+    ///
+    /// # Errors
+    /// Those of [`Self::start_reference`] and [`Self::wait_for_reference`].
+    pub async fn create_reference(
+        &self,
+        collection: &str,
+        name: &str,
+        definition: &ReferenceDefinition,
+    ) -> Result<Reference> {
+        let mut reference = self.start_reference(collection, name, definition).await?;
+        if reference.is_checking() && !definition.accepts_orphans() {
+            self.wait_for_reference(collection, name).await?;
+            "enforced".clone_into(&mut reference.state);
+            reference.enforce_at_once = false;
+        }
+        Ok(reference)
+    }
+
+    /// Like [`Self::create_reference`], but leaves the check of the existing documents to [`Reference::operation`].
     ///
     /// # Errors
     /// [`Error::Invalid`] when it cannot be enforced; [`Error::Conflict`] when the name has another definition, or a
     /// node is too old.
-    pub async fn create_reference(
+    pub async fn start_reference(
         &self,
         collection: &str,
         name: &str,
@@ -38,16 +58,21 @@ impl Admin {
         self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
     }
 
-    /// Waits until the existing documents have been checked. There is no overall timeout, and a check waits as long as
-    /// documents name a missing target.
+    /// Waits until the existing documents have been checked. There is no overall timeout.
     ///
     /// # Errors
-    /// [`Error::NotFound`] when the check is cancelled.
+    /// [`Error::Violated`] when there are orphans; [`Error::NotFound`] when the check is cancelled.
     pub async fn wait_for_reference(&self, collection: &str, name: &str) -> Result<()> {
-        while self.reference(collection, name).await?.is_checking() {
+        let mut build = Build::new(collection, name);
+        loop {
+            let reference = self.reference(collection, name).await?;
+            if !reference.is_checking() {
+                return Ok(());
+            }
+            let operation = reference.operation.as_deref().unwrap_or_default();
+            Box::pin(build.check(self, operation, Definition::Reference(reference.definition()))).await?;
             tokio::time::sleep(POLL_EVERY).await;
         }
-        Ok(())
     }
 
     /// The references that a collection declares, oldest first.

@@ -13,11 +13,11 @@ pub struct ApplyArgs {
     /// TOML or JSON file, or - for stdin
     #[arg(required_unless_present = "dump")]
     pub file: Option<PathBuf>,
-    /// Print the difference and change nothing
+    /// Print the difference and change nothing. Fail if stored documents do not fit a new index or reference
     #[arg(long)]
     pub dry_run: bool,
     /// Delete the indexes, references and subscriptions of the file's collections that the file does not list, except
-    /// the subscriptions of a migration. Replace the references that it changes
+    /// the subscriptions of a migration, and the rules that a rules table omits. Replace the references that it changes
     #[arg(long)]
     pub prune: bool,
     /// With --prune: fail instead of deleting a subscription that has undelivered events or waiting jobs. Pass

@@ -9,9 +9,9 @@ use super::Target;
 pub enum IndexCommand {
     /// Create an index unless it exists
     ///
-    /// It is built in the background while reads and writes continue. The build is an operation: follow it with
-    /// `cluster status`, and control it with `cluster pause`, `resume` and `cancel`. If documents have duplicate
-    /// values or the wrong type, it lists them and waits until you repair them.
+    /// It is built in the background while reads and writes continue. For a unique index, the command waits for the
+    /// build. If documents have duplicate values or the wrong type, it names them and fails, and the build ends once you
+    /// repair them. Follow a build with `cluster status`, and control it with `cluster pause`, `resume` and `cancel`.
     Create(CreateIndexArgs),
     /// List a collection's indexes
     #[command(after_help = "Example:\n  borough index list users")]
@@ -34,7 +34,7 @@ pub enum IndexCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  borough index create users byEmail --field email --unique --wait")]
+#[command(after_help = "Example:\n  borough index create users byEmail --field email --unique")]
 pub struct CreateIndexArgs {
     /// Collection name
     pub collection: String,
@@ -58,9 +58,9 @@ pub struct CreateIndexArgs {
     /// Index only the documents that meet this condition, such as 'deletedAt = null'
     #[arg(long = "where", value_name = "CONDITION")]
     pub condition: Option<String>,
-    /// Wait until the index is ready and show progress
-    #[arg(long)]
-    pub wait: bool,
+    /// Wait until the index is ready and show progress (default: with --unique)
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub wait: Option<bool>,
     #[command(flatten)]
     pub target: Target,
 }

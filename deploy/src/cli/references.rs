@@ -10,8 +10,8 @@ use super::Target;
 pub enum ReferenceCommand {
     /// Create a reference unless it exists, or change its --on-delete
     ///
-    /// With --on-delete, it is enforced once the existing documents have been checked. The check is an operation, like
-    /// the build of an index. If documents name a missing target, it lists them and waits until you repair them.
+    /// With --on-delete, it binds new writes at once, and the command waits until the existing documents have been
+    /// checked. If some name a missing target, it names them and fails, and the check ends once you repair them.
     Create(CreateReferenceArgs),
     /// List the references that a collection declares
     #[command(after_help = "Example:\n  borough reference list comments")]
@@ -53,12 +53,12 @@ pub struct CreateReferenceArgs {
     /// Enforce it, and restrict, cascade or unset when a target is deleted. Needs a sorted target, or --field id
     #[arg(long, value_name = "ACTION", value_parser = on_delete)]
     pub on_delete: Option<OnDelete>,
-    /// Enforce it while the existing documents are still being checked
-    #[arg(long, requires = "on_delete")]
-    pub enforce_at_once: bool,
-    /// Wait until the existing documents have passed the check, and show progress
-    #[arg(long)]
-    pub wait: bool,
+    /// Accept older orphans, and do not wait for the check. With false, bind no write until the check has passed
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true", requires = "on_delete")]
+    pub enforce_at_once: Option<bool>,
+    /// Wait until the existing documents have passed the check, and show progress (default: unless --enforce-at-once)
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub wait: Option<bool>,
     #[command(flatten)]
     pub target: Target,
 }

@@ -322,6 +322,7 @@ mod tests {
             "1 document needs repair; orphans, whose target in users is missing or has a TTL, for the field name: users/ada"
         );
         assert_eq!(borough_proto::conditions::without_ids(&text), "1 document needs repair");
+        assert_eq!(borough_proto::conditions::documents_to_repair(&text), Some(1));
         let operation = OperationStatus { id: "1".into(), kind: "index".into(), ..Default::default() };
         let names = BTreeMap::from([("1".to_owned(), indexes::name(&map, &info).unwrap())]);
         assert_eq!(operation.title(&names), "reference users/main");

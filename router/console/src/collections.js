@@ -62,7 +62,13 @@ export function editRules(collection) {
   ask(`Rules of ${collection.name}`,
     labelled("Conditions that every write must meet, by name",
       h("textarea", { name: "rules", rows: 8, placeholder }, collection.rules && JSON.stringify(collection.rules, null, 2))),
-    submit("Save"), ({ rules }) => setOptions(collection, { rules: JSON.parse(rules.trim() || "null") }));
+    submit("Save"), async ({ rules }) => {
+      // Only the edited rules are sent, so that somebody else's change of another one lasts.
+      const [before, after] = [collection.rules ?? {}, JSON.parse(rules.trim() || "null") ?? {}];
+      const edited = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
+      const ruleChanges = Object.fromEntries(edited.map((name) => [name, after[name] ?? null]));
+      collection.rules = (await admin("PATCH", path(collection.name), { ruleChanges })).rules;
+    });
 }
 
 /** @param {Collection} collection @param {Action} changed */
@@ -114,20 +120,23 @@ const choice = (label, name, options) => labelled(label, h("select", { name }, o
 const nameFor = (fields) =>
   `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
 
+/** What a build or a check waits for, such as the documents at fault. @param {string} [id] */
+const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
+
 /** @param {string} collection @param {IndexField[]} [suggested] Fills in the form. */
 export async function showIndexes(collection, suggested) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index */
-  const row = ({ name, fields, unique, scope, where, state }) => [
+  const row = async ({ name, fields, unique, scope, where, state, operation }) => [
     name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)",
       scope !== "collection" && ` (${scope})`),
-    badge(state),
+    [badge(state), state !== "ready" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
       () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
   async function load() {
-    const rows = (await admin("GET", base)).items.map(row);
+    const rows = await Promise.all((await admin("GET", base)).items.map(row));
     replace(list, table("Indexes", ["Name", "Fields", "State", "Actions"], rows, "No indexes."));
   }
   await load();
@@ -147,7 +156,7 @@ export async function showIndexes(collection, suggested) {
   ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
     const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
-    toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. Operations shows the progress.`);
+    toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. ${unique ? "It may accept duplicates until it is ready." : "Operations shows the progress."}`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
   });
 }
@@ -155,7 +164,7 @@ export async function showIndexes(collection, suggested) {
 const ON_DELETE = [
   ["", "Nothing: the reference is not enforced"],
   ["restrict", "Restrict: refuse while documents refer to it"],
-  ["cascade", "Cascade: delete the documents that refer to it"],
+  ["cascade", "Cascade: delete the documents that have no other target"],
   ["unset", "Unset: remove the field or the array's element"],
 ];
 
@@ -163,8 +172,6 @@ const ON_DELETE = [
 export async function showReferences(collection) {
   const base = `${path(collection)}/references`;
   const list = div("card");
-  /** What a check waits for lists the orphans. @param {string} [id] */
-  const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
   /** @param {Reference} reference */
   const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }) => [
     name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),

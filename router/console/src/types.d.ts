@@ -22,7 +22,7 @@ interface Collection {
   maxBytes?: number; maxPartitionBytes?: number; rules?: Values;
 }
 interface Index {
-  name: string; unique?: boolean; scope: string; where?: string; state: string;
+  name: string; unique?: boolean; scope: string; where?: string; state: string; operation: string;
   fields: { field: string; type?: string; ignoreCase?: boolean; array?: boolean; descending?: boolean }[];
 }
 interface Reference { name: string; field: string; to: string; onDelete?: string; enforceAtOnce?: boolean; state: string; operation?: string }

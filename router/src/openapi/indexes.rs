@@ -26,7 +26,7 @@ fn get_index() {}
 /// Create an index and build it in the background
 ///
 /// On an empty collection, the response waits until the index is ready. Until then, a document of another type
-/// blocks the build but can be written. `warnings` lists likely mistakes, and where the index disagrees with another one.
+/// or with a duplicate value may still be written, and blocks the build. `warnings` lists likely mistakes, and where the index disagrees with another one.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "putIndex", tag = "admin",
     params(OfName, OfIndex, Timeout),
     request_body(content = IndexDefinition, example = json!({"fields": [{"field": "email", "ignoreCase": true}], "unique": true})),

@@ -25,9 +25,9 @@ fn get_reference() {}
 
 /// Declare a reference, and optionally enforce it
 ///
-/// `onDelete` needs a sorted target or the field `id`, and a target without a TTL. Enforcement starts once an operation has
-/// found no orphans among the existing documents; on an empty collection, the response waits for that. Deleting a target
-/// then needs the right to write every collection that its cascades and unsets can reach.
+/// `onDelete` needs a sorted target or the field `id`, and a target without a TTL. The reference binds new writes at once. Its
+/// state is `checking` until an operation has found no orphans among the existing documents; on an empty collection, the
+/// response waits for that. Deleting a target needs the right to write every collection that its cascades and unsets can reach.
 ///
 /// From data format 7, an existing reference can get another `onDelete` or `enforceAtOnce`, without a new check. The
 /// response waits until every shard has the change. Any other difference gets 409.

@@ -25,9 +25,11 @@ impl Reference {
     /// `None` for an index.
     pub fn new(info: &wire::IndexInfo, map: &wire::ClusterMap) -> Option<Self> {
         let wire::Reference { target, is_target_sorted, .. } = info.reference?;
+        let mut definition = info.shown_reference(map).definition();
+        definition.enforce_at_once = None;
         Some(Self {
             name: info.name.clone(),
-            definition: info.shown_reference(map).definition().enforce_at_once(false),
+            definition,
             enforce_at_once: info.enforce_at_once,
             target,
             is_target_sorted,

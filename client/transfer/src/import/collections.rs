@@ -102,8 +102,7 @@ pub(super) async fn finish(admin: &Admin, args: &ImportArgs, destination: &Desti
     }
     let found =
         admin.describe_collection(name).await?.with_context(|| format!("no such collection: {name}"))?;
-    let mut rules = found.rules.clone();
-    if rules.remove(UNFINISHED).is_none() && args.keep_options != Some(false) {
+    if !found.rules.contains_key(UNFINISHED) && args.keep_options != Some(false) {
         return Ok(());
     }
     let mut patch = CollectionPatch::default();
@@ -113,10 +112,8 @@ pub(super) async fn finish(admin: &Admin, args: &ImportArgs, destination: &Desti
         admin.patch_collection(name, &patch).await?;
     }
     // Last, because this ends the mark.
-    rules.extend(destination.rules.clone());
-    if rules != found.rules {
-        admin.set_rules(name, &rules).await?;
-    }
+    let rules = destination.rules.iter().map(|(rule, condition)| (rule.clone(), Some(condition.clone())));
+    admin.change_rules(name, rules.chain([(UNFINISHED.to_owned(), None)]).collect()).await?;
     Ok(())
 }
 

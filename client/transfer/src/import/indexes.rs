@@ -32,7 +32,7 @@ pub async fn restore(
         let found = if args.verify {
             admin.index(collection, name).await
         } else {
-            admin.put_index(collection, name, definition).await
+            admin.start_index(collection, name, definition).await
         };
         let index = found?;
         ensure!(

@@ -45,14 +45,14 @@ pub async fn restore(
                 continue;
             } else {
                 ensure!(!args.verify, "{title} is missing");
-                admin.create_reference(collection, name, wanted).await?
+                admin.start_reference(collection, name, wanted).await?
             };
             reference.warnings.iter().for_each(|warning| report.note(&format!("warning: {warning}")));
-            if reference.definition().enforce_at_once(wanted.enforce_at_once) != *wanted {
+            if !reference.definition().is_same_as(wanted) {
                 checks.faults.push(format!(
                     "{title} has another definition than in the export: delete the reference first, or add --keep-options"
                 ));
-            } else if reference.enforce_at_once && wanted.enforce_at_once {
+            } else if reference.enforce_at_once && wanted.accepts_orphans() {
                 report.note(&format!(
                     "{title} is enforced; `borough cluster status` lists any orphans from the export"
                 ));

@@ -53,9 +53,10 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
         let collection = &table.collection;
         let mut planned = foreign_keys.planned(table);
         for existing in admin.references(collection).await? {
-            if planned.remove(&existing.name).is_some_and(|planned| {
-                planned != existing.definition().enforce_at_once(planned.enforce_at_once)
-            }) {
+            if planned
+                .remove(&existing.name)
+                .is_some_and(|planned| !planned.is_same_as(&existing.definition()))
+            {
                 migration.note(&format!(
                     "warning: {collection} keeps its reference {}, which differs from the plan",
                     existing.name
@@ -63,7 +64,7 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
             }
         }
         for (name, definition) in &planned {
-            for warning in admin.create_reference(collection, name, definition).await?.warnings {
+            for warning in admin.start_reference(collection, name, definition).await?.warnings {
                 migration.note(&format!("warning: {collection}: {warning}"));
             }
         }

@@ -40,12 +40,11 @@ pub async fn create(migration: &Migration, source: &Source) -> Result<()> {
     let all: Vec<_> = all.filter(|(_, rules)| !rules.is_empty()).map(anyhow::Ok).collect();
     stream::iter(all)
         .try_for_each_concurrent(CONCURRENCY, |(collection, planned)| async move {
-            let admin = migration.client.admin();
-            let mut rules =
-                admin.describe_collection(&collection).await?.map(|found| found.rules).unwrap_or_default();
-            rules.extend(planned);
-            admin
-                .set_rules(&collection, &rules)
+            let rules = planned.into_iter().map(|(name, condition)| (name, Some(condition))).collect();
+            migration
+                .client
+                .admin()
+                .change_rules(&collection, rules)
                 .await
                 .map(drop)
                 .with_context(|| format!("collection {collection}"))

@@ -332,7 +332,7 @@ impl Job {
         }
         self.progress.indexes = wanted.keys().cloned().collect();
         for (name, index) in wanted {
-            for warning in admin.put_index(collection, name, index).await?.warnings {
+            for warning in admin.start_index(collection, name, index).await?.warnings {
                 migration.note(&format!("warning: {collection}: {warning}"));
             }
         }

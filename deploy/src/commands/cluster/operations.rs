@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
 use borough_client::{Admin, Error};
+use borough_proto::conditions::without_ids;
 use borough_proto::escape;
 use borough_proto::http_api::{
     ClusterStatus, MoveStatus, NodeStatus, OperationStatus, PlannedShare, RebalancePlan, StorageEngine,
@@ -344,24 +345,14 @@ pub async fn follow(admin: &Admin, mut operation: OperationStatus) -> Result<Ope
     while matches!(operation.state.as_str(), "running" | "paused") {
         let seconds = began.elapsed().as_secs_f64().max(0.001);
         let rate = (operation.bytes_done as f64 / seconds) as u64;
-        let waits = operation
-            .waits
-            .as_deref()
-            .map(escape::line)
-            .map(|why| format!(" waits: {why}"))
-            .unwrap_or_default();
+        // The command that waits for a build names the documents that block it.
+        let reason = operation.waits.as_deref().map(without_ids).map(escape::line);
+        let waits = reason.as_ref().map(|why| format!(" waits: {why}")).unwrap_or_default();
         bar.set_length(if by_bytes { operation.bytes_total } else { operation.moves_total });
         bar.set_position(if by_bytes { operation.bytes_done } else { operation.moves_done });
         let (done, total) = (HumanBytes(operation.bytes_done), HumanBytes(operation.bytes_total));
         bar.set_prefix(format!("{done} of {total}, {}/s", HumanBytes(rate)));
-        bar.set_message(
-            operation
-                .waits
-                .as_deref()
-                .map(escape::line)
-                .map(|why| format!("waiting: {why}"))
-                .unwrap_or_default(),
-        );
+        bar.set_message(reason.map(|why| format!("waiting: {why}")).unwrap_or_default());
         let now = format!("{} of {} {unit}{waits}", operation.moves_done, operation.moves_total);
         if bar.is_hidden() && now != line {
             say(&format!("operation {id}: {now}"));

@@ -19,13 +19,12 @@ use self::usage::Usage;
 use crate::cli::ApplyArgs;
 use crate::commands::client;
 use crate::commands::cluster::operations::admin;
-use crate::commands::schema::indexes::follow_build;
-use crate::commands::schema::references::follow_check;
-use crate::exit::{print, print_data, say, warn};
+use crate::exit::{print, print_data, warn};
 use crate::text;
 
 mod backlogs;
 mod check;
+mod constraints;
 pub(crate) mod definitions;
 mod plan;
 mod read;
@@ -70,7 +69,9 @@ pub async fn run(args: ApplyArgs) -> Result<()> {
         many => format!("{many} changes"),
     };
     if args.dry_run {
-        return print(&format!("{lines}dry run: {changes}\n"));
+        // A closed stdout would otherwise end the command with success.
+        let _unread = print(&format!("{lines}dry run: {changes}\n"));
+        return Box::pin(constraints::foresee(&admin, &wanted, &current, &usage)).await;
     }
     // A closed stdout would otherwise end the command with success before it has changed anything.
     let _unread = print(&lines);
@@ -129,6 +130,8 @@ async fn load(
         let building = indexes.iter().filter(|index| !index.is_ready());
         usage.building.extend(building.map(|index| (name.clone(), index.name.clone())));
         let indexes = indexes.iter().map(|index| (index.name.clone(), index.definition())).collect();
+        let checking = references.iter().filter(|it| it.is_checking());
+        usage.checking.extend(checking.map(|it| (name.clone(), it.name.clone())));
         let unenforced = references.iter().filter(|it| it.is_checking() && !it.enforce_at_once);
         usage.unenforced.extend(unenforced.map(|it| (name.clone(), it.name.clone())));
         let references = references.iter().map(|it| (it.name.clone(), it.definition())).collect();
@@ -155,24 +158,7 @@ async fn carry_out(
     for step in additions {
         act(admin, &step.action).await.with_context(|| step.failure())?;
     }
-    for (collection, definition) in &wanted.collections {
-        for name in definition.indexes.keys() {
-            wait_for(admin, collection, name).await?;
-        }
-        for name in definition.references.keys() {
-            let reference = admin.reference(collection, name).await?;
-            // Its check is not awaited. A restore also leaves references in this state, and its orphans must not hold
-            // up every deployment.
-            if reference.enforce_at_once {
-                say(&format!(
-                    "reference {collection}/{name} is enforced; `borough cluster status` lists any older orphans"
-                ));
-            } else if reference.is_checking() {
-                say(&format!("waiting for reference {collection}/{name}"));
-                follow_check(admin, collection, &reference).await?;
-            }
-        }
-    }
+    Box::pin(constraints::wait(admin, wanted)).await?;
     for step in removals {
         // Events may have arrived during the builds.
         for discarded in backlogs::discarded(admin, std::slice::from_ref(step)).await {
@@ -215,7 +201,7 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
             admin.delete_subscription(name).await?;
         }
         Action::CreateIndex { collection, name, definition } => {
-            let mut warnings = admin.put_index(collection, name, definition).await?.warnings;
+            let mut warnings = admin.start_index(collection, name, definition).await?.warnings;
             if !warnings.is_empty() {
                 for other in admin.indexes(collection).await? {
                     let conflicts = conflict::between((name, definition), (&other.name, &other.definition()));
@@ -235,7 +221,7 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
         Action::ReplaceReference { collection, name, definition } => {
             // Another run may have replaced it since the plan was made.
             let found = admin.reference(collection, name).await;
-            if !found.is_ok_and(|found| plan::is_same_reference(&found.definition(), definition)) {
+            if !found.is_ok_and(|found| found.definition().is_same_as(definition)) {
                 admin.delete_reference(collection, name).await?;
                 create_reference(admin, collection, name, definition).await?;
             }
@@ -259,7 +245,7 @@ async fn create_reference(
     name: &str,
     definition: &ReferenceDefinition,
 ) -> Result<()> {
-    for warning in admin.create_reference(collection, name, definition).await?.warnings {
+    for warning in admin.start_reference(collection, name, definition).await?.warnings {
         warn(&format!("reference {collection}/{name}: {warning}"));
     }
     Ok(())
@@ -267,15 +253,4 @@ async fn create_reference(
 
 fn typed<T: DeserializeOwned>(members: &Members) -> Result<T> {
     Ok(serde_json::from_value(Value::Object(members.clone()))?)
-}
-
-async fn wait_for(admin: &Admin, collection: &str, name: &str) -> Result<()> {
-    let index = admin.index(collection, name).await?;
-    if index.is_ready() {
-        return Ok(());
-    }
-    say(&format!("waiting for index {collection}/{name}"));
-    let state = follow_build(admin, collection, &index).await?;
-    ensure!(state == "done", "the build of index {collection}/{name} did not complete: {state}");
-    Ok(admin.wait_for_index(collection, name).await?)
 }

@@ -81,16 +81,15 @@ async fn change_rules(
     set: Vec<(String, String)>,
     remove: &[String],
 ) -> Result<CollectionDetails> {
-    let Some(CollectionDetails { mut rules, .. }) = admin.describe_collection(name).await? else {
+    let Some(CollectionDetails { rules, .. }) = admin.describe_collection(name).await? else {
         bail!("no such collection: {name}")
     };
     for rule in remove {
-        ensure!(rules.remove(rule).is_some(), "{name} has no rule {rule}");
+        ensure!(rules.contains_key(rule), "{name} has no rule {rule}");
     }
-    rules.extend(set);
-    // The API replaces all rules and has no version to compare, so two commands that run at once can undo
-    // each other's changes.
-    let mut changed = admin.set_rules(name, &rules).await?;
+    let removed = remove.iter().map(|rule| (rule.clone(), None));
+    let changes = removed.chain(set.into_iter().map(|(rule, condition)| (rule, Some(condition)))).collect();
+    let mut changed = admin.change_rules(name, changes).await?;
     for warning in std::mem::take(&mut changed.warnings) {
         warn(&warning);
     }

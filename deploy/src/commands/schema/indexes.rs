@@ -1,19 +1,19 @@
 //! `borough index create|list|delete`.
 
 use anyhow::{Result, ensure};
-use borough_client::Admin;
-use borough_proto::http_api::{FieldType, Index, IndexDefinition};
+use borough_proto::http_api::{FieldType, IndexDefinition};
 
 use crate::cli::{CreateIndexArgs, IndexCommand};
 use crate::commands::client;
-use crate::commands::cluster::operations::{admin, follow_restarts};
+use crate::commands::cluster::operations::admin;
+use crate::commands::schema::builds;
 use crate::commands::schema::collections::line;
 use crate::exit::warn;
 
 /// Runs the command. Indexes are printed as JSON, one per line.
 ///
 /// # Errors
-/// When the cluster refuses, or a build that is waited for is cancelled.
+/// When the cluster refuses, or a build that is waited for is blocked or cancelled.
 pub async fn run(command: IndexCommand) -> Result<()> {
     match command {
         IndexCommand::Create(args) => create(&args).await,
@@ -35,25 +35,17 @@ pub async fn run(command: IndexCommand) -> Result<()> {
 
 async fn create(args: &CreateIndexArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let mut index = admin.put_index(&args.collection, &args.name, &definition(args)?).await?;
+    let mut index = admin.start_index(&args.collection, &args.name, &definition(args)?).await?;
     for warning in std::mem::take(&mut index.warnings) {
         warn(&warning);
     }
-    if args.wait && !index.is_ready() {
-        let state = follow_build(&admin, &args.collection, &index).await?;
-        ensure!(state == "done", "the build of index {} did not complete: {state}", args.name);
+    if args.wait.unwrap_or(args.unique) && !index.is_ready() {
+        if let Some(violations) = builds::index(&admin, &args.collection, &index).await? {
+            return Err(builds::failure("index", &args.collection, &args.name, &violations, "--wait=false"));
+        }
         index = admin.index(&args.collection, &args.name).await?;
     }
     line(&index)
-}
-
-/// Shows the progress of an index's build, and returns the state in which it ended.
-pub(super) async fn follow_build(admin: &Admin, collection: &str, index: &Index) -> Result<String> {
-    let current = async || {
-        let found = admin.index(collection, &index.name).await?;
-        Ok((found.definition() == index.definition()).then_some(found.operation))
-    };
-    follow_restarts(admin, index.operation.clone(), current).await
 }
 
 fn definition(args: &CreateIndexArgs) -> Result<IndexDefinition> {

@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod constraints;
 mod live;
 
 use anyhow::{Context as _, Result, ensure};
@@ -52,6 +53,10 @@ async fn contract() -> Result<()> {
     cases.run("what the cluster fills in is no difference", implied_options(http)).await;
     cases.run("references are checked, replaced and pruned", references(http)).await;
     cases.run("a reference leads through an array, and is enforced at once", order_lines(http)).await;
+    cases.run("duplicates fail a unique index, and are named", constraints::duplicates(http)).await;
+    cases.run("orphans fail a reference, which binds new writes", constraints::orphans(http)).await;
+    cases.run("a cascade spares documents with other targets", constraints::shared(http)).await;
+    cases.run("simultaneous changes of rules all last", constraints::rules(http)).await;
     cases.run("a patch keeps the other options", patch(http)).await;
     cases.run("an index on an empty collection is ready at once", ready_at_once(http)).await;
     cases.run("writes during the creation of an index are not missed", racing_writes(http)).await;
@@ -175,10 +180,10 @@ async fn order_lines(http: &Http) -> Result<()> {
     let sale = json!({"lines": [{"sku": "pen", "n": 1}, {}, {"sku": "gone"}], "tags": ["pen"]});
     http.put("/v1/goods/1/pen", &json!({"price": 2})).expect(201).await?;
     http.put("/v1/sales/1/a", &sale).expect(201).await?;
-    borough(http, "apply -", &file("tags", "cascade"), 0).await?.says(r#"use "unset""#)?;
+    printed(http, "apply -", &file("tags", "cascade")).await?;
     printed(http, "apply - --prune", &file("lines.sku", "restrict")).await?;
     http.put("/v1/sales/1/b", &sale).refused(ProblemKind::INDEX_VALUE).await?;
-    borough(http, "apply - --prune", &file(".lines[].sku", "cascade"), 0).await?.says(r#"use "unset""#)?;
+    printed(http, "apply - --prune", &file(".lines[].sku", "cascade")).await?;
     http.put("/v1/sales/1/b", &sale).refused(ProblemKind::MISSING_REFERENCE).await?;
     let item = http.get("/v1/sales/1/a?expand=sold.price").expect(200).await?.json()?;
     check_eq!(item["expanded"]["sold"], json!([{"price": 2}, null, null]));

@@ -1,8 +1,10 @@
-//! Index builds and checks of references that wait for documents to be repaired, and definitions whose paths look mistaken. Neither ends by itself.
+//! Index builds and checks of references that wait for documents to be repaired, and definitions whose paths look mistaken
+//! or can lose data. None ends by itself.
 
 use std::collections::BTreeMap;
 
 use borough_proto::conditions::{Condition, DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR, Kind};
+use borough_proto::format::Feature;
 use borough_proto::query::rules;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
@@ -16,6 +18,7 @@ const NAMED_MAX: usize = 10;
 pub(crate) struct Definitions {
     epoch: Option<u64>,
     mistaken_paths: Vec<Condition>,
+    unsafe_cascades: Vec<Condition>,
     /// The indexes and references that some documents may not fit.
     unchecked: Vec<IndexInfo>,
 }
@@ -30,6 +33,7 @@ impl Definitions {
         };
         self.unchecked = map.indexes.iter().filter(is_unchecked).cloned().collect();
         self.mistaken_paths = mistaken_paths(map);
+        self.unsafe_cascades = unsafe_cascades(map);
     }
 }
 
@@ -73,8 +77,13 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
             if let Some(named) = named_misfits(facts, index) {
                 message = format!("{message}, or keys that an array hides from its path; {named}");
             }
+            let bind = if index.enforce_at_once {
+                ""
+            } else {
+                "to bind new writes meanwhile, set its enforceAtOnce; "
+            };
             let remedy = format!(
-                "write the missing targets, or change or delete the orphans that `borough cluster status` lists; to \
+                "write the missing targets, or change or delete the orphans that `borough cluster status` lists; {bind}to \
                  delete the reference, run `borough cluster cancel {}`",
                 index.operation
             );
@@ -92,13 +101,33 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
         Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy))
     };
     let building = facts.definitions.unchecked.iter().filter(|index| index.state() != IndexState::Ready);
-    building.filter_map(blocked).collect()
+    building.filter_map(blocked).chain(facts.definitions.unsafe_cascades.iter().cloned()).collect()
 }
 
 pub(super) fn suspect_paths(facts: &Facts<'_>) -> Vec<Condition> {
     let Definitions { mistaken_paths, unchecked, .. } = facts.definitions;
     let hidden = unchecked.iter().filter_map(|index| hidden_keys(facts, index));
     mistaken_paths.iter().cloned().chain(hidden).collect()
+}
+
+/// Below data format 8, these delete a document as soon as one of its targets is deleted.
+fn unsafe_cascades(map: &wire::ClusterMap) -> Vec<Condition> {
+    let is_unsafe = |info: &&IndexInfo| {
+        !map.has(Feature::SharedReferrers)
+            && info.enforced().is_some_and(|own| own.on_delete() == wire::reference::OnDelete::Cascade)
+            && !matches!(info.reference_path(), "id" | "sort")
+    };
+    let warning = |info: &IndexInfo| {
+        let (subject, path) = (info.label(map), info.reference_path());
+        let message =
+            format!("if {path:?} is an array, {subject} can delete documents that have other targets");
+        Kind::CASCADE_UNSAFE.warning(
+            subject,
+            message,
+            "run `borough cluster upgrade`, or set its onDelete to \"unset\"",
+        )
+    };
+    map.indexes.iter().filter(is_unsafe).take(CONDITIONS_MAX).map(warning).collect()
 }
 
 fn mistaken_paths(map: &wire::ClusterMap) -> Vec<Condition> {
@@ -126,6 +155,28 @@ fn mistaken_paths(map: &wire::ClusterMap) -> Vec<Condition> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_cascade_that_may_have_an_array_is_named_until_format_8() {
+        let cascade = |path: &str| IndexInfo {
+            name: path.to_owned(),
+            fields: vec![wire::IndexField { path: path.to_owned(), ..Default::default() }],
+            reference: Some(wire::Reference {
+                on_delete: wire::reference::OnDelete::Cascade.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let named = |format| {
+            let map = wire::ClusterMap {
+                format,
+                indexes: vec![cascade("id"), cascade("labels")],
+                ..Default::default()
+            };
+            Vec::from_iter(unsafe_cascades(&map).iter().map(|found| found.message.contains("/labels")))
+        };
+        assert_eq!([named(7), named(8)], [vec![true], vec![]]);
+    }
 
     #[test]
     fn definitions_are_examined_once_for_each_map() {

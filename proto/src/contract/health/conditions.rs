@@ -40,6 +40,13 @@ pub fn without_ids(text: &str) -> &str {
     first.and_then(|end| text.get(..end)).unwrap_or(text)
 }
 
+/// How many documents block an index build that `waits` for this reason. It goes by the wording, like [`without_ids`].
+#[doc(hidden)]
+pub fn documents_to_repair(waits: &str) -> Option<u64> {
+    let (count, phrase) = without_ids(waits).split_once(' ')?;
+    count.parse().ok().filter(|_| [DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR].contains(&phrase))
+}
+
 /// A kind of condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -93,6 +100,7 @@ kinds! {
     OPERATION_WAITING "operation_waiting" "operations";
     INDEX_BLOCKED "index_blocked" "operations";
     PATH_SUSPECT "path_suspect" "operations";
+    CASCADE_UNSAFE "cascade_unsafe" "operations";
     ERASURE_OVERDUE "erasure_overdue" "operations";
     OPEN_FILES_HIGH "open_files_high" "engines";
     ENGINE_CACHE_SMALL "engine_cache_small" "engines";

@@ -67,7 +67,13 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
         found => found?,
     };
     let (map, source) = (call.map().await?, named.info);
-    let wanted = IndexInfo::of_reference(named.name, &written, source, &target);
+    let mut wanted = IndexInfo::of_reference(named.name, &written, source, &target);
+    let before = indexes::known(call, named);
+    // The default neither changes a stored reference nor raises the data format.
+    wanted.enforce_at_once |= written.enforce_at_once.is_none()
+        && written.on_delete.is_some()
+        && before.is_none()
+        && map.has(Feature::LastingReferences);
     definition::check_reference(map.wire(), &wanted)?;
     // All nodes must know the feature. An older meta leader would take a reference for an index, or drop the options
     // that it does not know.
@@ -86,7 +92,6 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
         return Err(Refusal::new(ProblemType::Conflict, detail));
     }
     let mut warnings = Vec::new();
-    let before = indexes::known(call, named);
     let is_other = before.as_ref().is_none_or(|before| before.reference != wanted.reference);
     let is_revision = is_other && before.as_ref().is_some_and(|before| before.checks_like(&wanted));
     if before.is_none() {
@@ -97,13 +102,15 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     }
     if is_other
         && written.on_delete == Some(OnDelete::Cascade)
+        && !map.has(Feature::SharedReferrers)
         && Box::pin(is_array(call, &map, source, &wanted)).await
     {
-        warnings.push(format!(
-            "{:?} is an array, so \"cascade\" deletes a whole document of {} when any one of its targets is deleted; \
-             to remove only the key, use \"unset\"",
-            written.field, source.name
-        ));
+        let detail = format!(
+            "{:?} is an array, and at this data format \"cascade\" would delete documents that have other targets; \
+             use \"unset\", or first run `borough cluster upgrade`",
+            written.field
+        );
+        return Err(Refusal::new(ProblemType::Conflict, detail).field("onDelete"));
     }
     if source.require_preconditions && matches!(written.on_delete, Some(OnDelete::Cascade | OnDelete::Unset))
     {

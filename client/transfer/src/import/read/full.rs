@@ -110,7 +110,7 @@ fn adapt_references(references: &mut References, name: &str, target: &str, args:
             target.clone_into(&mut reference.to);
         } else if args.no_enforce_references {
             reference.on_delete = None;
-            reference.enforce_at_once = false;
+            reference.enforce_at_once = None;
         } else if reference.on_delete.is_some() && target != name && !args.verify {
             ensure!(
                 args.enforce_references,

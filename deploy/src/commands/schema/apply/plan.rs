@@ -101,7 +101,7 @@ pub fn make(wanted: &Definitions, current: &Definitions, usage: &Usage, prune: b
     let (mut plan, mut merged) = (Plan::default(), current.clone());
     for (name, collection) in &wanted.collections {
         let found = current.collections.get(name);
-        plan.collection(name, &collection.options, found.map(|found| &found.options));
+        plan.collection(name, &collection.options, found.map(|found| &found.options), prune);
         plan.indexes(name, collection, found, prune);
         plan.conflicts(name, collection, found, usage, prune);
         plan.references(name, collection, found, usage, prune);
@@ -161,10 +161,11 @@ impl Plan {
         changed
     }
 
-    fn collection(&mut self, name: &str, wanted: &Members, current: Option<&Members>) {
+    fn collection(&mut self, name: &str, wanted: &Members, current: Option<&Members>, prune: bool) {
         let (subject, name) = (format!("collection {name}"), name.to_owned());
         let Some(current) = current else {
-            let action = Action::CreateCollection { name, options: short(wanted) };
+            let action =
+                Action::CreateCollection { name, options: with_rule_changes(short(wanted), &Members::new()) };
             return self.add(action, format!("create {subject}"), assignments(&short(wanted)));
         };
         let mut current = current.clone();
@@ -172,7 +173,16 @@ impl Plan {
         if !wanted.contains_key("changes") {
             current.shift_remove("changes");
         }
-        let mut options = self.compare(&subject, wanted, &current);
+        let mut wanted = wanted.clone();
+        if !prune && let Some(Value::Object(listed)) = wanted.get_mut("rules") {
+            for (rule, condition) in rules(&current) {
+                if !listed.contains_key(&rule) {
+                    self.kept.push(format!("rule {name}/{rule} (not in the file; --prune deletes it)"));
+                    listed.insert(rule, condition.into());
+                }
+            }
+        }
+        let mut options = self.compare(&subject, &wanted, &current);
         if options.contains_key("sortKey") {
             self.obstacles.push(format!(
                 "{subject}: sortKey cannot be changed; use another name, and copy the documents with export and import"
@@ -186,13 +196,9 @@ impl Plan {
                 "once {name} stops recording changes, saved positions in its feed are unusable"
             ));
         }
-        if options.contains_key("rules") {
-            let kept = rules(&options);
-            let removed = rules(&current).into_keys().filter(|rule| !kept.contains_key(rule));
-            self.warnings.extend(removed.map(|rule| format!("{subject} loses its rule {rule}")));
-        }
         if !options.is_empty() {
             let details = transitions(&options, &current);
+            let options = with_rule_changes(options, &current);
             self.add(Action::PatchCollection { name, options }, format!("change {subject}"), details);
         }
     }
@@ -257,15 +263,15 @@ impl Plan {
                 (format!("reference {owner}/{name}"), assignments(&short_definition(definition)));
             let (collection, name, mut definition) = (owner.to_owned(), name.clone(), definition.clone());
             let is_unenforced = usage.unenforced.contains(&(collection.clone(), name.clone()));
-            let starts = definition.enforce_at_once && is_unenforced;
-            let may_change = usage.references_last || definition.enforce_at_once;
+            let starts = definition.accepts_orphans() && is_unenforced;
+            let may_change = usage.references_last || definition.accepts_orphans();
             match found {
                 None => self.add(
                     Action::PutReference { collection, name, definition },
                     format!("create {subject}"),
                     details,
                 ),
-                Some(found) if is_same_reference(found, &definition) && !starts => {}
+                Some(found) if found.is_same_as(&definition) && !starts => {}
                 Some(found) if may_change && checks_alike(found, &definition) => self.add(
                     Action::PutReference { collection, name, definition },
                     format!("change {subject}"),
@@ -273,8 +279,9 @@ impl Plan {
                 ),
                 Some(found) if prune => {
                     let was_enforced = found.on_delete.is_some() && !is_unenforced;
-                    if may_change && was_enforced && definition.on_delete.is_some() {
-                        definition.enforce_at_once = true;
+                    let binds = definition.on_delete.is_some() && definition.enforce_at_once != Some(false);
+                    if may_change && was_enforced && binds {
+                        definition.enforce_at_once = Some(true);
                         self.warnings
                             .push(format!("{subject} is not enforced for a moment while it is replaced"));
                     } else if found.on_delete.is_some() {
@@ -302,7 +309,7 @@ impl Plan {
                 self.kept.push(format!("{subject} (not in the file; --prune deletes it)"));
                 continue;
             }
-            if old.on_delete.is_some() && !wanted.references.values().any(|new| is_same_reference(new, old)) {
+            if old.on_delete.is_some() && !wanted.references.values().any(|new| new.is_same_as(old)) {
                 self.warnings.push(format!("once deleted, {subject} is no longer enforced"));
             }
             let action = Action::DeleteReference { collection: owner.to_owned(), name: name.clone() };
@@ -407,16 +414,20 @@ impl Plan {
 }
 
 /// Whether both are enforced, and differ at most in their action.
-fn checks_alike(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
-    one.on_delete
-        .and(other.on_delete)
-        .is_some_and(|action| is_same_reference(&one.clone().on_delete(action), other))
+pub fn checks_alike(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
+    one.on_delete.and(other.on_delete).is_some_and(|action| one.clone().on_delete(action).is_same_as(other))
 }
 
-/// Unlike `==`, it disregards how the path is written, and how enforcement starts.
-pub fn is_same_reference(one: &ReferenceDefinition, other: &ReferenceDefinition) -> bool {
-    (path::canonical(&one.field), &one.to, one.on_delete)
-        == (path::canonical(&other.field), &other.to, other.on_delete)
+/// Replaces the `rules` of `options` with their differences from the `current` ones, so that a run undoes no concurrent
+/// change of another rule.
+fn with_rule_changes(mut options: Members, current: &Members) -> Members {
+    let (before, after) = (rules(current), rules(&options));
+    if options.shift_remove("rules").is_some() {
+        let changed = before.keys().chain(after.keys()).filter(|&rule| before.get(rule) != after.get(rule));
+        let changes: Members = changed.map(|rule| (rule.clone(), after.get(rule).cloned().into())).collect();
+        options.insert("ruleChanges".to_owned(), changes.into());
+    }
+    options
 }
 
 fn transitions(changed: &Members, current: &Members) -> Vec<String> {

@@ -106,6 +106,7 @@ fn collection(place: &str, mut members: Members) -> Result<Collection> {
         for known in ["indexes", "references"] {
             ensure!(strsim::osa_distance(member, known) > 2, "{place}: unknown field, expected `{known}`");
         }
+        ensure!(member != "ruleChanges", "{place}: unknown field, expected `rules`");
         convert_units(member, value).context(place)?;
     }
     found.options = options::<CollectionPatch>(place, members)?;

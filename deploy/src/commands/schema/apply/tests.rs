@@ -1,6 +1,7 @@
 //! Reading, writing and planning, without a cluster.
 
 use borough_proto::http_api::Backlog;
+use serde_json::json;
 
 use super::usage::Usage;
 use super::{backlogs, definitions, plan, read, write};
@@ -69,16 +70,20 @@ fn other_spellings_of_the_same_definitions_change_nothing() {
 }
 
 #[test]
-fn rules_and_partial_indexes_read_back_and_a_lost_rule_gets_a_warning() {
+fn rules_and_partial_indexes_read_back_and_only_pruning_removes_a_rule() {
     let text = r#"[collections.c]
 rules = { a = "n > 0", b = "s != \"\"" }
 indexes.i = { fields = [{ field = "s" }], where = "n = 1" }
 "#;
     let current = read::parse(text, false).unwrap();
     assert_eq!(write::toml(&current), text);
-    let wanted = read::parse("[collections.c.rules]\na = 'n > 0'", false).unwrap();
-    let plan = plan::make(&wanted, &current, &Usage::default(), false).unwrap();
-    assert_eq!(plan.warnings, ["collection c loses its rule b"]);
+    let wanted = read::parse("[collections.c.rules]\na = 'n > 0'\nc = 'n < 9'", false).unwrap();
+    for (prune, changes) in [(false, json!({"c": "n < 9"})), (true, json!({"b": null, "c": "n < 9"}))] {
+        let plan = plan::make(&wanted, &current, &Usage::default(), prune).unwrap();
+        let plan::Action::PatchCollection { options, .. } = &plan.steps[0].action else { panic!("{plan}") };
+        assert_eq!(json!(options), json!({"ruleChanges": changes}));
+        assert_eq!(plan.to_string().contains("keep rule c/b"), !prune);
+    }
 }
 
 #[test]

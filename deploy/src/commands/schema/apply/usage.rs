@@ -16,6 +16,8 @@ const MIGRATIONS: &str = "borough-migrations";
 pub struct Usage {
     /// The collections and names of the indexes that are not ready.
     pub building: BTreeSet<(String, String)>,
+    /// The collections and names of the references whose documents are being checked.
+    pub checking: BTreeSet<(String, String)>,
     /// The collections and names of the references that are not enforced until their running check ends.
     pub unenforced: BTreeSet<(String, String)>,
     /// Whether the data format lets a reference stay enforced while it changes.

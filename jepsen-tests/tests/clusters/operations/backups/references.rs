@@ -25,7 +25,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     binds(http).await?;
     lists_orphan(http, "comments/acme/c").await?;
     let file = cluster.dir().join("references.toml");
-    let reference = r#"references.ticket = { field = "ticket", to = "tickets", onDelete = "cascade" }"#;
+    let reference = "references.ticket = { field = 'ticket', to = 'tickets', onDelete = 'cascade', enforceAtOnce = true }";
     std::fs::write(&file, format!("[collections.comments]\nsortKey = true\n{reference}"))?;
     shell.says(&format!("apply {}", file.display()), "comments/ticket is enforced").await?;
     Box::pin(split_all(http)).await?;
@@ -72,7 +72,7 @@ async fn define(http: &Http) -> Result<()> {
         http.put(TICKET, &to(target)).expect(status).await?;
     }
     lists_orphan(http, "comments/acme/b").await?;
-    shows(http, "/admin/v1/findings", "reference comments/ticket is not enforced").await?;
+    shows(http, "/admin/v1/findings", "reference comments/ticket is enforced only for new writes").await?;
     http.put("/v1/tickets/acme/2?ttl=60s", &json!({})).expect(400).await?;
     http.patch("/admin/v1/collections/tickets", &json!({"defaultTtl": "60s"})).expect(400).await?;
     http.delete("/admin/v1/collections/tickets").expect(409).await?;

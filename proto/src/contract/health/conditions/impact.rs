@@ -58,6 +58,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         | Id::CERTIFICATE_EXPIRING
         | Id::INDEX_BLOCKED
         | Id::PATH_SUSPECT
+        | Id::CASCADE_UNSAFE
         | Id::JOB_TIMES_UNREADABLE
         | Id::JOBS_HELD_BACK
         | Id::JOBS_AT_RISK

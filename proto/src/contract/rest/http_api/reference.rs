@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::field_path::canonical;
+
 /// Stands between the collection and the reference in the name of the operation that checks it. The catalog stores it.
 #[doc(hidden)]
 pub const REFERENCE_INFIX: &str = "/references/";
@@ -24,15 +26,16 @@ pub struct ReferenceDefinition {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub on_delete: Option<OnDelete>,
-    /// Enforces the reference while the existing documents are still being checked, like PostgreSQL's `NOT VALID`.
-    /// It lasts until the check ends, and has no effect afterwards.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub enforce_at_once: bool,
+    /// A new reference binds writes at once, while the existing documents are still being checked. `false` postpones that
+    /// until they have passed. With `true`, commands do not wait for the check, like PostgreSQL's `NOT VALID`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub enforce_at_once: Option<bool>,
 }
 
 impl ReferenceDefinition {
     pub fn new(field: impl Into<String>, to: impl Into<String>) -> Self {
-        Self { field: field.into(), to: to.into(), on_delete: None, enforce_at_once: false }
+        Self { field: field.into(), to: to.into(), on_delete: None, enforce_at_once: None }
     }
 
     /// Enforces the reference.
@@ -41,15 +44,27 @@ impl ReferenceDefinition {
         Self { on_delete: Some(action), ..self }
     }
 
-    /// Whether to enforce the reference before the existing documents have been checked.
+    /// `true` accepts older orphans, so that creating the reference does not wait for its check. `false` lets writes
+    /// ignore the reference until that check has passed.
     #[must_use]
     pub fn enforce_at_once(self, enforce_at_once: bool) -> Self {
-        Self { enforce_at_once, ..self }
+        Self { enforce_at_once: Some(enforce_at_once), ..self }
+    }
+
+    /// Unlike `==`, it disregards how the path is written, and how enforcement starts.
+    pub fn is_same_as(&self, other: &Self) -> bool {
+        (canonical(&self.field), &self.to, self.on_delete)
+            == (canonical(&other.field), &other.to, other.on_delete)
+    }
+
+    /// Whether commands succeed without waiting for the check of the existing documents.
+    pub fn accepts_orphans(&self) -> bool {
+        self.enforce_at_once == Some(true)
     }
 }
 
-/// What deleting a target does: `restrict` refuses while a document refers to it, `cascade` deletes those documents,
-/// and `unset` removes the field or the array's element.
+/// What deleting a target does: `restrict` refuses while a document refers to it, `cascade` deletes those documents
+/// but refuses if one has other targets, and `unset` removes the field or the array's element.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -78,7 +93,7 @@ pub struct Reference {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub on_delete: Option<OnDelete>,
-    /// Only while it is `checking`: it is enforced already, as its definition asked or because it was before a restore.
+    /// Only while it is `checking`: it binds new writes already.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub enforce_at_once: bool,
     /// `declared` without `onDelete`. Otherwise `checking`, and `enforced` once the existing documents have passed.
@@ -103,7 +118,7 @@ impl Reference {
             field: self.field.clone(),
             to: self.to.clone(),
             on_delete: self.on_delete,
-            enforce_at_once: self.enforce_at_once,
+            enforce_at_once: self.enforce_at_once.then_some(true),
         }
     }
 }

@@ -29,7 +29,7 @@ impl IndexInfo {
             name: name.to_owned(),
             fields: vec![wire::IndexField { path, ..Default::default() }],
             partition_scope: definition.on_delete.is_some(),
-            enforce_at_once: definition.enforce_at_once,
+            enforce_at_once: definition.enforce_at_once == Some(true),
             reference: Some(wire::Reference {
                 target: target.id,
                 is_target_sorted: target.sort_key,
