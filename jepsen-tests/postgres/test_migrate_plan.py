@@ -63,7 +63,7 @@ def test_the_plan_lists_losses_and_failures(migration: Migration) -> None:
         INSERT INTO t (code, body) VALUES ('big', repeat('x', 1 << 20)), (repeat('k', 257), ''), ('', '')""")
     for feature in ["foreign key", "default of score", "trigger quiet", "view"]:
         assert f"Not carried over: {feature}" in plan
-    for text in ["by_score cannot hold NaN", '1 MiB (1 of 4 rows, such as "big")', "1024 (2 of 4 rows", "A to Z only",
+    for text in ["by_score cannot hold NaN", '1 MiB (1 of 4 rows, such as "big")', "1024 (2 of 4 rows", "ignore case too",
                  'strings = ["id"]', "id is not the key", "ignoreCase = true", "SET max_slot_wal_keep_size",
                  'where = "id_ > 1"', "# id_ = null OR id_ > 0", "index lowered differs"]:
         assert text in plan

@@ -363,8 +363,7 @@ class Generator:
         time = Comparison(field.path, random.choice(RANGES), (Time(random.choice(TIMES)),))
         operands = [random.choice([time, Comparison(field.path, "IS", ("TIMESTAMP",))])]
         operands += [Comparison(field.path, random.choice(RANGES), (random.choice(TIMES),))] * self.chance(0.7)
-        scan = field.path == "seen" or len(operands) == 1 or self.collection.sorted
-        query = Query(self.collection.name, "query", Junction("AND", tuple(operands)), scan=scan)
+        query = Query(self.collection.name, "query", Junction("AND", tuple(operands)), scan=True)
         if self.chance(0.5):
             return replace(query, order=(replace(field, descending=self.chance(0.5)),), aims=("sorted by time",))
         select = (Measure("min", field), Measure("max", field))

@@ -22,13 +22,15 @@ def with_ids(query: Query, collection: Collection) -> Query:
     """Marks the fields and bounds that follow the order of ids. The request stays the same."""
     key = next((field for field in query.order if steps(field.path) == ["id"]), None)
     has_far_bound = key is not None and query.filter is not None and key.descending in lower_bounds(query.filter)
-    if collection.sorted or has_far_bound:
+    if collection.sorted:
         return query
 
     def typed(field: Field) -> Field:
-        return replace(field, type="id") if steps(field.path) == ["id"] and field.type != "timestamp" else field
+        if steps(field.path) != ["id"] or field.type == "timestamp":
+            return field
+        return replace(field, type="id as text" if has_far_bound else "id")
 
-    pages = key is not None and key.type != "timestamp"
+    pages = key is not None and key.type != "timestamp" and not has_far_bound
 
     def marked(term: Filter) -> Filter:
         match term:

@@ -20,6 +20,8 @@ SCHEMA = r"""
         RETURN regexp_replace(spelling, '\[[A-Za-z/_]+\]$|(?<= [+-]\d{4}) [+-]\d+$', '')::timestamptz;
     EXCEPTION WHEN data_exception THEN RETURN NULL;
     END $$;
+    CREATE FUNCTION folded(spelling text) RETURNS text IMMUTABLE STRICT
+        RETURN normalize(replace(lower(upper(normalize(spelling, NFD) COLLATE letters)), U&'i\0307', 'i'), NFC);
     CREATE TABLE documents (collection text, id text, sort text, document jsonb);
     CREATE INDEX ON documents (collection)"""
 INTEGER = "(0|-?[1-9][0-9]*)"
@@ -61,7 +63,7 @@ def typed(value: str, kind: str, ignore_case: bool = False) -> str:
     if kind == "timestamp":
         return f"instant({typed(value, 'string')})"
     content = f"({value} #>> '{{}}')"
-    string = f'lower({content} COLLATE "C")' if ignore_case else f'{content} COLLATE "C"'
+    string = f'folded({content}) COLLATE "C"' if ignore_case else f'{content} COLLATE "C"'
     converted = {"string": string, "number": f"{content}::numeric", "boolean": f"{content}::boolean"}[kind]
     return f"CASE WHEN jsonb_typeof({value}) = '{kind}' THEN {converted} END"
 
@@ -73,6 +75,9 @@ def compare(value: str, operator: str, literal: Operand, ignore_case: bool) -> s
     if isinstance(literal, Time):
         return f"({typed(value, 'timestamp')} {operator} instant({text(literal.text)})) IS TRUE"
     kind = "number" if isinstance(literal, Number) else "boolean" if isinstance(literal, bool) else "string"
+    if operator.endswith("LIKE") and isinstance(literal, str):
+        # An escaped mark still belongs to the letter before it.
+        literal = re.sub(r"(?s)\\(.)", lambda escape: escape[0] if escape[1].isascii() else escape[1], literal)
     sides = [typed(side, kind, ignore_case) for side in (value, jsonb(literal))]
     if operator == "ILIKE":
         # PostgreSQL compares lower case. After `upper`, that is case folding, also for the final sigma.
@@ -89,8 +94,6 @@ def compare_key(path: str, operator: str, literal: Operand) -> str:
     if isinstance(literal, Number):
         return f"(sort = '' AND {compare(as_number, operator, literal, False)})" if name == ["id"] else "false"
     as_text = compare("to_jsonb(id)" if name == ["id"] else "to_jsonb(nullif(sort, ''))", operator, literal, False)
-    if name == ["id"] and operator[0] in "<>" and re.fullmatch(INTEGER, literal):
-        as_text = f"coalesce(({as_number})::numeric {operator} {literal}, {as_text})"
     return f"({stored} = 'number' AND {as_text})"
 
 
@@ -136,7 +139,7 @@ def condition(term: Filter) -> str:
 
 def key(field: Field) -> str:
     """A `jsonb` value that is the same for all spellings that the query takes as equal."""
-    value = value_at(field.path)
+    value = "to_jsonb(id)" if field.type == "id as text" else value_at(field.path)
     instant = f"to_jsonb(extract(epoch FROM {typed(value, 'timestamp')}) * 1000000), " * (field.type == "timestamp")
     folded = f"to_jsonb({typed(value, 'string', True)}), " * field.ignore_case
     content = f"({value} #>> '{{}}')"

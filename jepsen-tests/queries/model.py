@@ -21,7 +21,7 @@ STEP = re.compile(r'\.(\w+)|\.?\[(\d*|"(?:[^"\\]|\\.)*")\]')
 @dataclass(frozen=True)
 class Field:
     path: str
-    type: Literal["string", "number", "boolean", "timestamp", "id"] = "string"
+    type: Literal["string", "number", "boolean", "timestamp", "id", "id as text"] = "string"
     array: bool = False
     descending: bool = False
     ignore_case: bool = False

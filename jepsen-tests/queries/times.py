@@ -25,8 +25,7 @@ def with_times(query: Query, collection: Collection) -> Query:
     said += [term for term in required(query.filter) if (term.operator, term.values) == ("IS", ("TIMESTAMP",))]
     times = {canonical(term.path) for term in said}
     times |= {field.path for index in collection.indexes for field in index.fields if field.type == "timestamp"}
-    serving = [index.fields[0] for index in collection.indexes if index.partition == (query.partition is not None)]
-    bounded = times - {field.path for field in serving if field.type == "string"}
+    texts = {field.path for index in collection.indexes for field in index.fields if field.type == "string"}
 
     def marked(term: Filter) -> Filter:
         match term:
@@ -35,7 +34,7 @@ def with_times(query: Query, collection: Collection) -> Query:
             case Junction(operator, operands):
                 return Junction(operator, tuple(map(marked, operands)))
             case Comparison(path, operator, values):
-                if canonical(path) not in bounded or operator.endswith("LIKE"):
+                if canonical(path) not in times or operator.endswith("LIKE"):
                     return term
                 read = [Time(v, True) if isinstance(v, str) and v.upper() in SPELLINGS else v for v in values]
                 return replace(term, values=tuple(read))
@@ -45,6 +44,8 @@ def with_times(query: Query, collection: Collection) -> Query:
 
     return replace(
         query,
+        # An index of strings serves no comparison of times.
+        refusable=query.refusable or (bool(times & texts) and not query.scan and query.partition is None),
         filter=query.filter and marked(query.filter),
         order=tuple(map(typed, query.order)),
         group=tuple(map(typed, query.group)),

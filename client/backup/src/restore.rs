@@ -256,7 +256,7 @@ impl Job<'_> {
         let needed =
             formats.chain(self.subscriptions.iter().map(Subscription::data_format)).max().unwrap_or(0);
         if needed > Feature::Backups.format() {
-            format::check_nodes_for(map.wire(), needed).map_err(anyhow::Error::msg)?;
+            format::check_definitions(map.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         let affected: BTreeSet<_> =
             replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();

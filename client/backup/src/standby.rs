@@ -282,7 +282,7 @@ impl<'a> Standby<'a> {
         // An older meta leader would drop the options that it does not know.
         let needed = plan.cut.data_format();
         if needed > Feature::Standby.format() {
-            format::check_nodes_for(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
+            format::check_definitions(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
         }
         Ok(self.client.begin_round(begin).await?)
     }

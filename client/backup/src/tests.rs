@@ -376,6 +376,20 @@ fn a_cut_keeps_the_meaning_of_rules_and_indexes() {
 }
 
 #[test]
+fn a_cut_keeps_the_folding_of_an_index_and_names_only_the_new_one() {
+    for (folds_unicode, format) in [(false, 2), (true, 8)] {
+        let field =
+            wire::IndexField { path: "a".into(), ignore_case: true, folds_unicode, ..Default::default() };
+        let index = wire::IndexInfo { fields: vec![field], ..Default::default() };
+        let map = wire::ClusterMap { indexes: vec![index.clone()], ..Default::default() };
+        let json = serde_json::to_string(&Collection::new(&wire::CollectionInfo::default(), &map)).unwrap();
+        let read: Collection = serde_json::from_str(&json).unwrap();
+        assert_eq!((read.indexes[0].info(0), read.data_format()), (index, format));
+        assert_eq!(json.contains("folding"), folds_unicode);
+    }
+}
+
+#[test]
 fn a_cut_keeps_references_apart_from_indexes_and_needs_format_4() {
     use borough_proto::http_api::{OnDelete, ReferenceDefinition};
 

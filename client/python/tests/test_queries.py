@@ -279,19 +279,11 @@ def test_ordinary_names_make_a_plain_path() -> None:
     assert borough.path("user_id", "first name", "/sign-in") == "user_id.first name./sign-in"
 
 
-def test_a_quoted_bound_warns_if_only_some_ids_are_stored_as_numbers(
-    db: borough.Client, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_quoted_bound_compares_text_unless_most_ids_are_stored_as_numbers(db: borough.Client) -> None:
     docs, field = db.collection("numbered"), borough.Field("id")
-    db.batch_write(docs.ops.put(str(n), {"id": n}) for n in range(95, 106))
-
-    def warns(bound: borough.Condition) -> bool:
-        _log_once.cache_clear()
-        caplog.clear()
-        docs.query(bound, scan=True).all()
-        return "write 98 without quotes" in caplog.text
-
-    bounds = [field < "98", field > "98", field < 98]
-    assert list(map(warns, bounds)) == [False, False, False]
-    docs.put("104", {})
-    assert list(map(warns, bounds)) == [True, True, False]
+    db.batch_write(docs.ops.put(str(n), {"id": n}) for n in range(97, 102))
+    with pytest.raises(borough.BoroughError, match="write 98 without quotes"):
+        docs.query(field < "98", scan=True).all()
+    assert [found.id for found in docs.query(field < 98, scan=True)] == ["97"]
+    db.batch_write(docs.ops.put(str(n), {}) for n in range(97, 101))
+    assert {found.id for found in docs.query(field < "98", scan=True)} == {"97", "100", "101"}

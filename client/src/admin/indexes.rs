@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use borough_proto::error::Outcome;
-use borough_proto::http_api::{Index, IndexDefinition, IndexList};
+use borough_proto::format::Feature;
+use borough_proto::http_api::{Folding, Index, IndexDefinition, IndexList};
 use http::Method;
 
 use crate::admin::violations::{Build, Definition};
@@ -46,7 +47,14 @@ impl Admin {
         definition: &IndexDefinition,
     ) -> Result<Index> {
         let (operation, target) = index_target("put", collection, name)?;
-        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, definition)?);
+        let mut definition = definition.clone();
+        // An earlier format has no other folding, and its routers may not know the member.
+        if definition.folding == Some(Folding::Ascii)
+            && self.whoami().await?.data_format.is_some_and(|format| !Feature::UnicodeFolding.is_in(format))
+        {
+            definition.folding = None;
+        }
+        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, &definition)?);
         self.typed(operation, out, Outcome::Applied).await
     }
 

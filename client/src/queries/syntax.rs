@@ -50,7 +50,7 @@ pub fn path<'a>(steps: impl IntoIterator<Item = impl Into<Step<'a>>>) -> String 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Case {
-    /// It does, unless an index on the field has `ignoreCase`.
+    /// It does, unless the oldest index on the field has `ignoreCase`.
     Sensitive,
     Insensitive,
 }

@@ -169,7 +169,7 @@ async fn indexes(client: &Client, details: &CollectionDetails, census: &Census) 
     }
     Ok(indexes
         .into_iter()
-        .map(|index| NamedIndex { definition: index.definition(), name: index.name })
+        .map(|index| NamedIndex { definition: index.definition().archived(), name: index.name })
         .collect())
 }
 

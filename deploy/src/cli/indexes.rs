@@ -42,10 +42,10 @@ pub struct CreateIndexArgs {
     pub name: String,
     /// A field such as address.city or price:number; repeat for up to 4. Types: string (default), number, boolean, timestamp,
     /// and words for word search.
-    /// Append :ignore-case to treat A-Z as a-z, :array to index each element, and :desc for an order with mixed directions
+    /// Append :ignore-case to ignore upper and lower case, :array to index each element, and :desc for an order with mixed directions
     #[arg(long, required = true, value_name = "PATH[:TYPE]", value_parser = field)]
     pub field: Vec<IndexField>,
-    /// Treat A-Z as a-z in all string fields. For one field, use --field PATH:ignore-case
+    /// Ignore upper and lower case in all string fields. For one field, use --field PATH:ignore-case
     #[arg(long)]
     pub ignore_case: bool,
     /// Reject writes that repeat another document's values

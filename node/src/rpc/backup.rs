@@ -259,6 +259,9 @@ fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     let collection = map.collections.iter().find(|info| !Feature::Rules.is_in(format) && info.has_rules());
     let unknown = match (index, collection) {
         (Some(index), _) if index.reference.is_some() => format!("the cluster has {}", index.label(map)),
+        (Some(index), _) if Feature::UnicodeFolding.is_in(index.format()) => {
+            format!("index {} ignores case in all alphabets", index.name)
+        }
         (Some(index), _) if !index.is_extended() => {
             format!("index {} is global or has an array or descending field", index.name)
         }

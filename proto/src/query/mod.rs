@@ -10,6 +10,7 @@ pub(crate) use index::job;
 #[doc(hidden)]
 pub use index::reference;
 pub use index::{conflict, definition, global, row, value};
+pub use language::case::Case;
 pub(crate) use language::{case_folding, expression, like, projection, spelling, words};
 pub use language::{filter, path, rules};
 #[doc(hidden)]

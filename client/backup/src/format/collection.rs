@@ -62,7 +62,7 @@ impl Index {
     fn new(info: &wire::IndexInfo) -> Self {
         let index = http_api::Index::from(info);
         Self {
-            definition: index.definition(),
+            definition: index.definition().archived(),
             ready: index.is_ready(),
             name: index.name,
             defined_in: Some(info.defined_in).filter(|&format| format > 0),
@@ -78,7 +78,7 @@ impl Index {
             state,
             defined_in: self.defined_in.unwrap_or(0),
             literal_paths: self.literal_paths,
-            ..self.definition.clone().into()
+            ..self.definition.clone().restored().into()
         }
     }
 }

@@ -148,9 +148,9 @@ impl Declared {
             let found = column_of(table, key).filter(|(_, is_lower)| index.unique || !is_lower);
             let (name, is_lower) = found.context("it has an expression")?;
             if is_lower {
-                translator.caveats.push(format!(
-                    "it ignores the case of A to Z only, and so do the queries on {name} that use it"
-                ));
+                translator
+                    .caveats
+                    .push(format!("queries on {name} ignore case too, unless an older index has that field"));
             }
             columns.push((name, is_lower));
         }

@@ -341,14 +341,12 @@ fn findings(
     for column in &table.shape.columns {
         let value = members.get(table.mapping.field(&column.name)).map_or("", |value| value.get());
         let digits = || value.trim_matches(['-', '0', '.']).bytes().filter(u8::is_ascii_digit).count();
-        let remark = match column.kind.as_str() {
-            "bigint" | "numeric" if digits() > DOUBLE_DIGITS => {
-                format!("JavaScript rounds such long numbers; consider strings = [{:?}]", column.name)
-            }
-            "citext" if !value.is_ascii() => "Borough ignores the case of A to Z only".to_owned(),
-            _ => continue,
-        };
-        found.push(format!("Warning: {name}, column {}: {remark}", column.name));
+        if matches!(column.kind.as_str(), "bigint" | "numeric") && digits() > DOUBLE_DIGITS {
+            found.push(format!(
+                "Warning: {name}, column {0}: JavaScript rounds such long numbers; consider strings = [{0:?}]",
+                column.name
+            ));
+        }
     }
     Ok(found)
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_client::Admin;
+use borough_client::{Admin, Error};
 use borough_proto::escape;
 
 use super::report::Report;
@@ -29,10 +29,12 @@ pub async fn restore(
     let mut builds = Vec::new();
     for (collection, NamedIndex { name, definition }) in indexes {
         let title = format!("index {name} of {collection}");
-        let found = if args.verify {
-            admin.index(collection, name).await
-        } else {
-            admin.start_index(collection, name, definition).await
+        // An index that exists keeps its own folding, unless the export names one.
+        let found = match admin.index(collection, name).await {
+            Err(Error::NotFound(_)) if !args.verify => {
+                admin.start_index(collection, name, &definition.clone().restored()).await
+            }
+            found => found,
         };
         let index = found?;
         ensure!(

@@ -74,6 +74,17 @@ pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String
     }
 }
 
+/// Checks that the cluster can take definitions that need `format`. They raise it to any format before [`V8`].
+///
+/// # Errors
+/// A message that names a node that is too old, or the command that raises the format.
+pub fn check_definitions(map: &wire::ClusterMap, format: u32) -> Result<(), String> {
+    if format >= V8 && map.format < format {
+        return Err(format!("this needs data format {format}; run `borough cluster upgrade` first"));
+    }
+    check_nodes_for(map, format)
+}
+
 /// The format that a request to rise to `wanted` asks of this build.
 #[doc(hidden)]
 pub fn target(wanted: u32) -> u32 {
@@ -88,8 +99,8 @@ pub fn fallback(wanted: u32) -> Option<u32> {
 }
 
 /// What a new rule or index records as `defined_in`, in a cluster with this `format`. It is the last format that changed
-/// the meaning of definitions, so that a backup needs no newer cluster than its definitions do. Only an index whose
-/// condition bounds `id` records a later one.
+/// the meaning of definitions, so that a backup needs no newer cluster than its definitions do. Only a condition
+/// that bounds `id` records a later one.
 pub(crate) fn of_new_definitions(format: u32) -> u32 {
     if Feature::VersionedDefinitions.is_in(format) { V5 } else { 0 }
 }

@@ -1,6 +1,8 @@
 //! Fields on which two indexes of one collection disagree.
 
-use crate::http_api::{FieldType, IndexDefinition, IndexField};
+use crate::http_api::{FieldType, Folding, IndexDefinition, IndexField};
+
+const OLDEST_DECIDES: &str = "so all queries compare it as its oldest index does, until you delete that";
 
 /// A field that two indexes define differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,6 +24,7 @@ pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -
     // Two partial indexes may never meet in a document.
     let conditions = one.1.condition.as_ref().zip(other.1.condition.as_ref());
     let may_be_apart = conditions.is_some_and(|(own, theirs)| !crate::query::rules::is_same(own, theirs));
+    let (foldings, is_ascii) = (one.1.folding.zip(other.1.folding), one.1.folding == Some(Folding::Ascii));
     let conflict = |own: &IndexField| {
         let theirs = other.1.fields.iter().find(|theirs| theirs.field == own.field)?;
         let (field, one, other) = (own.field.clone(), one.0, other.0);
@@ -37,14 +40,16 @@ pub fn between(one: (&str, &IndexDefinition), other: (&str, &IndexDefinition)) -
         } else if own.kind != theirs.kind {
             let (times, texts) = if own.kind == FieldType::Timestamp { (one, other) } else { (other, one) };
             format!(
-                "index {times} orders {field:?} by instant and {texts} as text, so the order of a query depends on \
-                 the index that serves it"
+                "index {times} has {field:?} as a time and {texts} as text; queries compare times there, which {texts} \
+                 cannot serve"
             )
         } else if own.ignore_case != theirs.ignore_case {
             let (ignores, keeps) = if own.ignore_case { (one, other) } else { (other, one) };
+            format!("index {ignores} ignores the case of {field:?} and {keeps} does not, {OLDEST_DECIDES}")
+        } else if own.ignore_case && foldings.is_some_and(|(own, theirs)| own != theirs) {
+            let (ascii, all) = if is_ascii { (one, other) } else { (other, one) };
             format!(
-                "index {ignores} ignores the case of {field:?} and {keeps} does not, so what a query matches depends \
-                 on the index that serves it; you can set ignore-case for each field"
+                "index {all} ignores the case of {field:?} in all alphabets and {ascii} in A-Z, {OLDEST_DECIDES}"
             )
         } else {
             return None;

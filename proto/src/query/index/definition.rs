@@ -5,7 +5,7 @@ mod reference;
 #[doc(hidden)]
 pub use self::reference::{cascades_of, check_expiry, check_reference};
 use crate::format::Feature;
-use crate::http_api::{IndexDefinition, IndexField};
+use crate::http_api::{Folding, IndexDefinition, IndexField};
 use crate::limits::{
     ARRAY_INDEXES_MAX, GLOBAL_INDEXES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX, INDEXES_MAX,
     UNIQUE_INDEXES_MAX,
@@ -14,7 +14,8 @@ use crate::query::{Expression, Invalid, path, rules};
 use crate::wire::{self, FieldKind};
 
 impl IndexDefinition {
-    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written.
+    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written, and a
+    /// `folding` that one of them leaves open.
     pub fn is_same_as(&self, other: &Self) -> bool {
         let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
         let fields = |one: &Self| -> Vec<_> {
@@ -26,6 +27,22 @@ impl IndexDefinition {
         };
         (fields(self), self.unique, self.scope) == (fields(other), other.unique, other.scope)
             && rules::is_same(own, theirs)
+            && self.folding.zip(other.folding).is_none_or(|(own, theirs)| own == theirs)
+    }
+
+    /// As backups and exports have it. They name only the folding of all alphabets, so that earlier releases read the rest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archived(self) -> Self {
+        Self { folding: self.folding.filter(|&folding| folding != Folding::Ascii), ..self }
+    }
+
+    /// The reverse of [`Self::archived`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored(self) -> Self {
+        let ignores_case = self.fields.iter().any(|field| field.ignore_case);
+        Self { folding: self.folding.or(ignores_case.then_some(Folding::Ascii)), ..self }
     }
 }
 
@@ -33,7 +50,10 @@ impl wire::IndexInfo {
     /// A new index in a cluster with this data format. It records the format only if its meaning can depend on that,
     /// so that older releases can restore the backups of the others.
     #[doc(hidden)]
-    pub fn defined(definition: IndexDefinition, format: u32) -> Self {
+    pub fn defined(mut definition: IndexDefinition, format: u32) -> Self {
+        if !Feature::UnicodeFolding.is_in(format) {
+            definition.folding.get_or_insert(Folding::Ascii);
+        }
         let is_doubtful =
             |path: &str| path::doubt_field(path).is_some() || (definition.unique && path.contains('.'));
         let written = || definition.fields.iter().map(|field| field.field.as_str());
@@ -41,7 +61,9 @@ impl wire::IndexInfo {
         let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
         let index = Self::from(definition);
         if Feature::IdOrder.is_in(format) && index.bounds_id() {
-            return Self { defined_in: Feature::IdOrder.format(), literal_paths, ..index };
+            let defined_in =
+                rules::text_bounds(&index.condition, format).unwrap_or(Feature::IdOrder.format());
+            return Self { defined_in, literal_paths, ..index };
         }
         if Feature::VersionedDefinitions.is_in(format)
             && (has_doubtful || literal_paths || index.is_extended())

@@ -139,7 +139,7 @@ pub fn distinct_keys<'a>(
 /// The value of the rows whose documents name `key`.
 pub fn row_value(key: &str) -> Vec<u8> {
     let mut value = Vec::with_capacity(key.len() + 2);
-    Value::Text(key.into()).encode(false, &mut value);
+    Value::Text(key.into()).encode(crate::query::Case::Exact, &mut value);
     value
 }
 

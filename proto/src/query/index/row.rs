@@ -227,16 +227,15 @@ pub fn rows_in<'a>(
                 found => found,
             });
             let value = value
+                .filter(|value| value.pay(field.case(), lookup.work()))
                 .and_then(|value| value.indexed_in_format(field.kind(), index.defined_in))
                 .ok_or(BadValue(position))?;
             nulls += usize::from(value == Value::Null);
             for placed in &mut rows {
                 placed.row.complete = nulls == 0;
                 extend(placed, &|values| match &value {
-                    Value::Text(id) if index.has_ordered_ids(field) => {
-                        encode_id(id, field.ignore_case, values)
-                    }
-                    _ => value.encode(field.ignore_case, values),
+                    Value::Text(id) if index.has_ordered_ids(field) => encode_id(id, field.case(), values),
+                    _ => value.encode(field.case(), values),
                 })?;
             }
         }
@@ -259,8 +258,11 @@ fn elements<'a>(
         else {
             return false;
         };
+        if !value.pay(field.case(), lookup.work()) {
+            return false;
+        }
         encoding.clear();
-        value.encode(field.ignore_case, &mut encoding);
+        value.encode(field.case(), &mut encoding);
         if !elements.contains(&encoding) {
             elements.insert(encoding.clone());
         }

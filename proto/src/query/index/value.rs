@@ -6,8 +6,10 @@ use std::borrow::Cow;
 
 use crate::decimal::Decimal;
 use crate::format;
+use crate::query::Case;
 use crate::time::Time;
 use crate::wire::FieldKind;
+use crate::work::{FOLDED_BYTE, Work};
 
 /// The value of one field.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -69,8 +71,23 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Gives text the one spelling of all that equal it.
+    pub(crate) fn fold(&mut self, case: Case) {
+        if let Self::Text(text) = self
+            && case != Case::Exact
+        {
+            *text = Cow::Owned(case.fold(text).into_owned());
+        }
+    }
+
+    /// Pays for folding it.
+    pub(crate) fn pay(&self, case: Case, work: &Work) -> bool {
+        let Self::Text(text) = self else { return true };
+        case != Case::Unicode || text.is_ascii() || work.charge(FOLDED_BYTE, text.len())
+    }
+
     /// Appends the encoding, which is not a prefix of any other value's.
-    pub fn encode(&self, ignore_case: bool, out: &mut Vec<u8>) {
+    pub fn encode(&self, case: Case, out: &mut Vec<u8>) {
         match self {
             Self::Null => out.push(1),
             Self::Boolean(value) => out.push(2 + u8::from(*value)),
@@ -79,11 +96,9 @@ impl<'a> Value<'a> {
                 number.encode(out);
             }
             Self::Text(text) => {
-                // Only ASCII is folded: Unicode's tables change between compilers.
-                let fold = |byte: u8| if ignore_case { byte.to_ascii_lowercase() } else { byte };
                 out.push(5);
                 // UTF-8 never contains 0xff, so shifting by one frees 0 for the terminator.
-                out.extend(text.bytes().map(|byte| fold(byte) + 1));
+                out.extend(case.fold(text).bytes().map(|byte| byte + 1));
                 out.push(0);
             }
         }
@@ -96,9 +111,9 @@ mod tests {
 
     use super::*;
 
-    fn encoded(values: &[Value<'_>], ignore_case: bool) -> Vec<u8> {
+    fn encoded(values: &[Value<'_>], case: Case) -> Vec<u8> {
         let mut out = Vec::new();
-        values.iter().for_each(|value| value.encode(ignore_case, &mut out));
+        values.iter().for_each(|value| value.encode(case, &mut out));
         out
     }
 
@@ -115,7 +130,7 @@ mod tests {
         ];
         assert!(vectors.is_sorted_by_key(|(_, bytes)| *bytes));
         for (json, bytes) in vectors {
-            assert_eq!(encoded(&[Value::from_json(json).unwrap()], true), bytes, "{json}");
+            assert_eq!(encoded(&[Value::from_json(json).unwrap()], Case::Ascii), bytes, "{json}");
         }
     }
 
@@ -134,7 +149,7 @@ mod tests {
         #[test]
         fn tuples_of_text_sort_like_their_encodings(texts in prop::array::uniform4("[\0ab\u{10ffff}]{0,3}")) {
             let values = texts.each_ref().map(|text| Value::Text(text.into()));
-            let bytes = encoded(&values[..2], false).cmp(&encoded(&values[2..], false));
+            let bytes = encoded(&values[..2], Case::Exact).cmp(&encoded(&values[2..], Case::Exact));
             prop_assert_eq!(bytes, texts[..2].cmp(&texts[2..]));
         }
     }

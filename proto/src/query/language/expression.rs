@@ -27,7 +27,7 @@ use crate::query::like::Pattern;
 use crate::query::path::Lookup;
 use crate::query::row::Source;
 use crate::query::value::Value;
-use crate::query::{Invalid, case_folding, path};
+use crate::query::{Case, Invalid, case_folding, path};
 use crate::wire::{FieldKind, IdOrder, Tokenizer};
 use crate::work::{FOLDED_BYTE, TIME, Work};
 
@@ -42,7 +42,7 @@ pub struct Expression {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Field {
     pub path: String,
-    ignore_case: bool,
+    case: Case,
     /// It was written with a leading dot, which `path` may have lost.
     is_extended: bool,
     /// It is compared with a time whose spelling needs data format 5.
@@ -97,12 +97,26 @@ impl Test {
         }
     }
 
-    fn depends_on_case(&self) -> bool {
+    fn fold(&mut self, case: Case) {
+        match self {
+            _ if case == Case::Exact => {}
+            Self::Compare(_, value) | Self::Has(value) => value.fold(case),
+            Self::In(values) => {
+                values.iter_mut().for_each(|value| value.fold(case));
+                values.sort_unstable();
+            }
+            Self::Like(pattern) if pattern.depends_on(case) => **pattern = pattern.folded(case),
+            Self::Like(_) | Self::Time(_) | Self::Is(_) => {}
+        }
+    }
+
+    /// Whether its result can differ between `case` and exact comparison.
+    fn depends_on(&self, case: Case) -> bool {
         let is_text = |value: &Value<'_>| matches!(value, Value::Text(text) if !text.is_empty());
         match self {
             Self::Compare(_, value) | Self::Has(value) => is_text(value),
             Self::In(values) => values.iter().any(is_text),
-            Self::Like(pattern) => !pattern.is_folded,
+            Self::Like(pattern) => pattern.depends_on(case),
             Self::Time(_) | Self::Is(_) => false,
         }
     }
@@ -173,7 +187,7 @@ impl Expression {
             (Node::Test(own, test), Node::Test(theirs, their_test)) if test == their_test => {
                 self.fields.get(*own).zip(other.fields.get(*theirs)).is_some_and(|(own, theirs)| {
                     own.path == theirs.path
-                        && (own.ignore_case == theirs.ignore_case || !test.depends_on_case())
+                        && (own.case == theirs.case || !test.depends_on(own.case.max(theirs.case)))
                 })
             }
             (Node::Words(own), Node::Words(theirs)) => {
@@ -238,7 +252,7 @@ impl Expression {
         let test = Node::Test(fields.len(), test);
         fields.push(Field {
             path: path.to_owned(),
-            ignore_case: false,
+            case: Case::Exact,
             is_extended: path::is_extended(path),
             has_new_time: false,
             id_order: None,
@@ -247,11 +261,11 @@ impl Expression {
         Self { root: Node::All(vec![root, test]), fields }
     }
 
-    /// Treats A-Z as a-z in these fields, as their indexes do.
+    /// Compares the text of each field in the case that `case_of` gives for its path.
     #[must_use]
-    pub fn ignoring_case(mut self, paths: &[String]) -> Self {
+    pub fn ignoring_case(mut self, case_of: impl Fn(&str) -> Case) -> Self {
         for field in &mut self.fields {
-            field.ignore_case = paths.contains(&field.path);
+            field.case = case_of(&field.path);
         }
         self.root.fold(&self.fields);
         self
@@ -313,9 +327,10 @@ impl<'a, 'e> Found<'a, 'e> {
             self.work().charge(TIME, 1);
             return value.indexed_in_format(FieldKind::Timestamp, self.subject.format);
         }
-        if self.field.ignore_case {
-            fold(&mut value);
+        if !value.pay(self.field.case, self.work()) {
+            return None;
         }
+        value.fold(self.field.case);
         Some(value)
     }
 
@@ -427,12 +442,6 @@ fn compares<'a>(own: &Value<'a>, operator: Operator, value: &Value<'a>) -> bool 
     own.kind() == value.kind() && operator.holds(own.cmp(value))
 }
 
-fn fold(value: &mut Value<'_>) {
-    if let Value::Text(text) = value {
-        text.to_mut().make_ascii_lowercase();
-    }
-}
-
 impl Node {
     fn holds(&self, found: &[Found<'_, '_>]) -> bool {
         match self {
@@ -462,14 +471,8 @@ impl Node {
         match self {
             Self::All(nodes) | Self::Any(nodes) => nodes.iter_mut().for_each(|node| node.fold(fields)),
             Self::Not(node) => node.fold(fields),
-            Self::Test(field, _) if !fields.get(*field).is_some_and(|field| field.ignore_case) => {}
-            Self::Test(_, Test::Compare(_, value) | Test::Has(value)) => fold(value),
-            Self::Test(_, Test::In(values)) => {
-                values.iter_mut().for_each(fold);
-                values.sort_unstable();
-            }
-            Self::Test(_, Test::Like(pattern)) if !pattern.is_folded => pattern.make_ascii_lowercase(),
-            Self::Test(_, Test::Like(_) | Test::Time(_) | Test::Is(_)) | Self::Words(_) => {}
+            Self::Test(field, test) => test.fold(fields.get(*field).map_or(Case::Exact, |field| field.case)),
+            Self::Words(_) => {}
         }
     }
 

@@ -5,7 +5,7 @@
 
 use crate::format::Feature;
 use crate::limits::PATTERN_PART_CHARS_MAX;
-use crate::query::{Invalid, case_folding};
+use crate::query::{Case, Invalid, case_folding};
 use crate::work::{PATTERN_BYTE, SEARCHED_BYTE, Work};
 
 /// Bounds the work of planning an `ILIKE`. The nodes test the rest.
@@ -73,20 +73,34 @@ impl Pattern {
         })
     }
 
-    /// For a field whose text has a-z in place of A-Z.
-    pub fn make_ascii_lowercase(&mut self) {
-        // Case is no syntax, so it parses again.
-        if let Ok(lower) = Self::parse(&self.source.to_ascii_lowercase(), self.is_folded) {
-            *self = lower;
-        }
+    /// Whether it matches other texts in a field with this case than in an exact one.
+    pub fn depends_on(&self, case: Case) -> bool {
+        !self.is_folded || case == Case::Unicode
     }
 
-    /// The least and the greatest text that the row of a match can start with, in an index field that does or does not
-    /// ignore case. `None` if the pattern does not narrow that field.
-    pub fn prefixes(&self, index_ignores_case: bool) -> Option<[String; 2]> {
+    /// For a field whose text is folded like this.
+    pub fn folded(&self, case: Case) -> Self {
+        // A needless escape would keep a mark apart from its letter.
+        let (mut source, mut is_escaped) = (String::new(), false);
+        for character in self.source.chars() {
+            if is_escaped && !character.is_ascii() {
+                source.pop();
+            }
+            source.push(character);
+            is_escaped = !is_escaped && character == '\\';
+        }
+        Self::parse(&case.fold(&source), self.is_folded).unwrap_or_else(|_| self.clone())
+    }
+
+    /// The least and the greatest text that the row of a match can start with, in an index field with this case. `None`
+    /// if the pattern does not narrow that field.
+    pub fn prefixes(&self, case: Case) -> Option<[String; 2]> {
         let (mut least, mut greatest) = (String::new(), String::new());
-        if self.is_folded && index_ignores_case {
-            // Indexes fold only ASCII, so É and é have different rows, and so have k and the Kelvin sign.
+        if case == Case::Unicode {
+            least = self.folded(case).prefix;
+            greatest.clone_from(&least);
+        } else if self.is_folded && case == Case::Ascii {
+            // É and é have different rows there, and so have k and the Kelvin sign.
             for character in self.prefix.chars().take(FOLDED_PREFIX_CHARS_MAX) {
                 let rows = case_folding::unfold(character).map(|other| other.to_ascii_lowercase());
                 let (low, high) =
@@ -262,8 +276,8 @@ mod tests {
             ("İz", true, "", "iz İz"),
         ] {
             let pattern = Pattern::parse(source, is_folded).unwrap();
-            let shown = |ignores| pattern.prefixes(ignores).map(|both| both.join(" ")).unwrap_or_default();
-            assert_eq!([shown(false), shown(true)], [keeping_case, ignoring_case]);
+            let shown = |case| pattern.prefixes(case).map(|both| both.join(" ")).unwrap_or_default();
+            assert_eq!([shown(Case::Exact), shown(Case::Ascii)], [keeping_case, ignoring_case]);
         }
     }
 }

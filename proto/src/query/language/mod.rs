@@ -1,5 +1,6 @@
 //! The query language: conditions, field paths and projections, and how they match a document.
 
+pub(crate) mod case;
 pub(crate) mod case_folding;
 pub(crate) mod expression;
 pub mod filter;

@@ -82,6 +82,12 @@ pub fn check_format(condition: &str, format: u32, member: &str) -> Result<(), In
     Expression::parse(condition).map_or(Ok(()), |parsed| parsed.check_format(format, member))
 }
 
+/// What a new definition records as `defined_in`, if its condition needs to compare ids as text.
+pub(crate) fn text_bounds(condition: &str, format: u32) -> Option<u32> {
+    let is_needed = || Expression::parse(condition).is_ok_and(|parsed| parsed.quoted_number().is_some());
+    (Feature::TextBounds.is_in(format) && is_needed()).then_some(Feature::TextBounds.format())
+}
+
 /// Whether two conditions have the same `AND` terms, however they are written.
 pub fn is_same(one: &str, other: &str) -> bool {
     let parsed = || Expression::parse(one).ok().zip(Expression::parse(other).ok());
@@ -196,11 +202,12 @@ impl wire::Rules {
     /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
     #[doc(hidden)]
     pub fn define_in(&mut self, format: u32, current: Option<&Self>) {
-        let for_new_rules = crate::format::of_new_definitions(format);
         let defined_in = |(name, condition): (&String, &String)| {
             let mut kept = current.into_iter().flat_map(Self::definitions);
             let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
-            kept.map_or(for_new_rules, |(_, (_, format))| format)
+            let for_new_rule =
+                || text_bounds(condition, format).unwrap_or(crate::format::of_new_definitions(format));
+            kept.map_or_else(for_new_rule, |(_, (_, format))| format)
         };
         let formats: Vec<_> = self.pairs().map(defined_in).collect();
         self.defined_in = if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() };

@@ -41,6 +41,7 @@ mod tables;
 mod tests;
 
 pub(crate) use self::field::{add_field, string};
+pub(crate) use self::normal::{class_of, decomposed};
 pub(crate) use self::query::{Query, WHOLE};
 pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, rows, wanted};
 
@@ -189,7 +190,7 @@ fn with_mark(last: char, mark: char) -> Option<char> {
 }
 
 /// Hangul syllables are numbered by their consonant, then by 21 vowels, then by 28 endings, of which the first is none.
-fn with_jamo(last: char, jamo: char) -> Option<char> {
+pub(crate) fn with_jamo(last: char, jamo: char) -> Option<char> {
     match (u32::from(last), u32::from(jamo)) {
         (consonant @ 0x1100..=0x1112, vowel @ 0x1161..=0x1175) => {
             char::from_u32(0xac00 + ((consonant - 0x1100) * 21 + (vowel - 0x1161)) * 28)

@@ -130,6 +130,7 @@ impl Aggregate {
             // An index on `tags` decides how a filter compares the elements, so `.tags[]` must group them alike.
             if let Some(array) = field.strip_suffix("[]").filter(|_| path::is_extended(field)).map(key) {
                 own.ignore_case |= array.ignore_case;
+                own.folds_unicode |= array.folds_unicode;
                 own.as_time |= array.as_time;
             }
             own

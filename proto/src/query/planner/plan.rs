@@ -11,7 +11,7 @@ use crate::problem::{FullProblem, ProblemKind};
 use crate::query::filter::{Criteria, Operand, Operator};
 use crate::query::shape::Shape;
 use crate::query::value::Value;
-use crate::query::{Invalid, row};
+use crate::query::{Case, Invalid, row};
 use crate::wire::{self, IndexState};
 
 /// How to run a query.
@@ -46,7 +46,10 @@ impl Plan {
         let shape = Shape::of(criteria).map_err(bad)?;
         let indexes = map.indexes_of(collection.id);
         let fitting = indexes.filter(|index| {
-            is_for_ranges(index) && index.partition_scope == partition.is_some() && shape.fits(index)
+            is_for_ranges(index)
+                && index.partition_scope == partition.is_some()
+                && shape.fits(index)
+                && compares_like_queries(map, index, criteria)
         });
         let plans = fitting.map(|index| Self::on(index, partition, criteria, &shape));
         let rank = |plan: &Self| (false, plan.index.state() != IndexState::Ready, plan.claim.is_none());
@@ -71,7 +74,7 @@ impl Plan {
         let (mut start, mut end) = (prefix.clone(), after(&prefix));
         if criteria.comparisons.is_empty() && !index.keeps_nulls {
             // Only some of the documents without the first field have a row. Such a plan only continues a page token.
-            start = after(&extended(&prefix, &Value::Null, false));
+            start = after(&extended(&prefix, &Value::Null, Case::Exact));
         }
         let mut lookup = index.unique && partition.is_none() && shape.equal.len() == index.fields.len();
         for field in &index.fields {
@@ -83,8 +86,8 @@ impl Plan {
                     .as_kind(field.kind())
                     .ok_or_else(|| wrong_type(index, field, &comparison.operand))?;
                 lookup &= value != Value::Null;
-                let at = extended(&prefix, &value, field.ignore_case);
-                let not_null = || after(&extended(&prefix, &Value::Null, false));
+                let at = extended(&prefix, &value, field.case());
+                let not_null = || after(&extended(&prefix, &Value::Null, Case::Exact));
                 let (from, to) = match comparison.operator {
                     Operator::Equal => (equal.insert(at.clone()).clone(), after(&at)),
                     Operator::Less => (not_null(), at),
@@ -152,6 +155,19 @@ pub(crate) fn is_for_ranges(index: &wire::IndexInfo) -> bool {
     index.is_plain() && index.condition.is_empty() && !index.orders_ids
 }
 
+/// Whether `index` has the fields of `criteria` as queries compare them. Other indexes may decide on their case, or say
+/// that they are times.
+fn compares_like_queries(map: &ClusterMap, index: &wire::IndexInfo, criteria: &Criteria<'_>) -> bool {
+    let is_used = |field: &&wire::IndexField| {
+        criteria.comparisons.iter().any(|term| term.field == field.path)
+            || criteria.order.iter().any(|key| key.field == field.path)
+    };
+    index.fields.iter().filter(is_used).all(|field| {
+        map.case_of(index.collection, &field.path).is_none_or(|case| case == field.case())
+            && !map.indexes_of(index.collection).any(|other| other.says_time(&field.path))
+    })
+}
+
 pub(crate) fn building(index: &wire::IndexInfo) -> FullProblem {
     let wire::IndexInfo { name, operation, .. } = index;
     let detail = format!("index {name} is still being built; see /admin/v1/operations/{operation}");
@@ -164,9 +180,9 @@ pub(crate) fn bad_token() -> FullProblem {
     FullProblem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail))
 }
 
-fn extended(prefix: &[u8], value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
+fn extended(prefix: &[u8], value: &Value<'_>, case: Case) -> Vec<u8> {
     let mut position = prefix.to_vec();
-    value.encode(ignore_case, &mut position);
+    value.encode(case, &mut position);
     position
 }
 

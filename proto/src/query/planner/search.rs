@@ -5,6 +5,8 @@
 //! splits and merges.
 
 mod advice;
+#[cfg(test)]
+mod agreement;
 mod doubts;
 mod fit;
 mod fold;
@@ -61,7 +63,7 @@ use crate::format::{self, Feature};
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::problem::{FullProblem, ProblemKind};
-use crate::query::expression::{IdBound, Test};
+use crate::query::expression::Test;
 use crate::query::filter::{Criteria, within, written_order};
 use crate::query::path::{self, Found, Lookup, PerPath};
 use crate::query::{Expression, Invalid, Projection, plan, row};
@@ -133,8 +135,8 @@ pub struct Selection {
     pub(crate) joins: Vec<Join>,
     /// A mistake that a definition proves. Only a lenient query gets this far with one.
     pub(crate) proven: Option<Invalid>,
-    /// See [`key_doubt::quoted_numbers`].
-    pub(crate) quoted_numbers: Vec<IdBound>,
+    /// See [`key_doubt::quoted_number`].
+    pub(crate) quoted_number: Option<String>,
     pub(crate) text_times: Vec<TextTime>,
     pub(crate) key_doubt: Option<Box<KeyDoubt>>,
     /// Every likely mistake is refused, and not only reported.
@@ -300,7 +302,7 @@ impl Search {
             selection.joins = self.joins(scope.map, scope.collection.id);
             selection.joins.retain(|join| join.by_name.is_some());
             selection.proven = self.is_lenient().then(|| proofs::first(scope)).flatten();
-            selection.quoted_numbers = key_doubt::quoted_numbers(scope);
+            selection.quoted_number = key_doubt::quoted_number(scope);
         }
         selection.key_doubt = KeyDoubt::of(scope, selection).map(Box::new);
         selection.is_strict = self.request.strict == Some(true);
@@ -328,7 +330,7 @@ impl Search {
         let fits = scope.fits(terms).into_iter().filter(|fit| serves(fit) && (fit.is_whole || !self.exact));
         fits.min_by_key(|fit| {
             let is_ready = fit.index.state() == IndexState::Ready;
-            let is_ordered = !terms.is_misordered_by(fit.index);
+            let is_ordered = !scope.is_misordered_by(fit.index);
             let orders_times = terms.order.iter().any(|key| fit.index.says_time(&key.path));
             std::cmp::Reverse((
                 is_ready,
@@ -384,7 +386,7 @@ impl Selection {
             doubts: Vec::new(),
             joins: Vec::new(),
             proven: None,
-            quoted_numbers: Vec::new(),
+            quoted_number: None,
             text_times: Vec::new(),
             key_doubt: None,
             is_strict: false,
@@ -565,8 +567,9 @@ impl Refinement {
                 .iter()
                 .filter(|check| path::mistakes::is_unusual(&check.path))
                 .count(),
-            filter: filter
-                .map(|filter| filter.ignoring_case(&select.ignore_case).with_id_order(select.id_order())),
+            filter: filter.map(|filter| {
+                filter.ignoring_case(|path| select.case(path)).with_id_order(select.id_order())
+            }),
             scored,
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
         })

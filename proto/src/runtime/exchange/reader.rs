@@ -14,7 +14,6 @@ use crate::{ClusterMap, ShardId, wire};
 mod aggregate;
 mod expand;
 mod omission;
-mod own_ids;
 mod pace;
 mod query;
 mod sample;

@@ -123,19 +123,24 @@ async fn put(
     info: &CollectionInfo,
     name: &str,
 ) -> Result<Response, Refusal> {
-    let wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let mut wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
     if wanted.condition.is_none() && wanted.fields.iter().any(|field| field.partial) {
         let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));
+    }
+    let named = Named::index(info, name);
+    if wanted.folding.is_none() && wanted.fields.iter().any(|field| field.ignore_case) {
+        // The folding depends on the data format, which may just have risen.
+        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
+        wanted.folding = known(call, named).and_then(|index| index.folding());
     }
     let (map, written) = (call.map().await?, wanted.fields.clone());
     let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
     definition::validate(&wanted, map.wire())?;
     // An older meta leader would drop the options that it does not know.
-    format::check_nodes_for(map.wire(), wanted.format())
+    format::check_definitions(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
-    let named = Named::index(info, name);
     let is_new = known(call, named).is_none();
     let doubts = if is_new {
         Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?

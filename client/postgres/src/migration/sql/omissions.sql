@@ -69,7 +69,7 @@ WITH RECURSIVE parts AS (
       'the cutover. Migrate both, or drop the foreign key', confrelid::regclass)
     FROM constraints WHERE confrelid <> root AND (confdeltype IN ('c', 'n', 'd') OR confupdtype IN ('c', 'n', 'd'))
   UNION SELECT root, root_name, format('Borough does not compare the column %I by its collation %s. Keys are case-sensitive, '
-      'and an index with ignoreCase ignores the case of A to Z only', attname, c.oid::regcollation)
+      'and an index with ignoreCase ignores case but not accents', attname, c.oid::regcollation)
     FROM columns, LATERAL (SELECT attcollation UNION SELECT indcollation[n] FROM pg_index, generate_series(0, indnkeyatts - 1) n
       WHERE indrelid = attrelid AND indkey[n] = attnum) used (oid) JOIN pg_collation c USING (oid)
     WHERE NOT collisdeterministic

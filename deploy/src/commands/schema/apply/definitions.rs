@@ -96,6 +96,7 @@ fn is_default(member: &str, value: &Value) -> bool {
             (member, text.as_str()),
             ("type", "string")
                 | ("scope", "collection")
+                | ("folding", "unicode")
                 | ("retryDelay", RETRY_DELAY_DEFAULT)
                 | ("whenFull", "refuse")
                 | ("whenIdle", "keep")

@@ -344,7 +344,6 @@ async fn ids(http: &Http) -> Result<()> {
         (r#"id NOT IN ("0", "1")"#, true, "2"),
         (r#"id IN ("0", 1)"#, false, "01"),
         (r#"id > 0 AND id != "1""#, false, "2"),
-        (r#"id > 0 AND id < "10""#, false, "12"),
     ] {
         check_eq!(
             found(http, "numbered", &json!({"filter": filter, "scan": scan})).await?,
@@ -352,6 +351,9 @@ async fn ids(http: &Http) -> Result<()> {
             "{filter}"
         );
     }
+    let quoted = json!({"filter": r#"id > 0 AND id < "10""#});
+    shows(http.post("/v1/numbered:query", &quoted), ProblemType::BadParameter, "write 10 without quotes")
+        .await?;
     check_eq!(read(http, "/v1/numbered:count?filter=id%3D%221%22", "count").await?, 1);
     for (condition, status) in [(r#"id != "1""#, 412), (r#"id = "1" AND id = 1"#, 200)] {
         http.post("/v1/numbered/1:update", &json!({"add": {"n": 1}, "if": condition})).expect(status).await?;

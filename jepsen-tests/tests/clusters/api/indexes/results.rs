@@ -91,45 +91,81 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     own["scan"] = json!(true);
     check_eq!(sorts(http, "replies", &own).await?, ["1"]);
 
-    // Among other tenants, the items of one id cause only a warning.
+    // One such item fails only the queries that would miss it.
     http.put("/v1/replies/r1/2", &json!({})).expect(201).await?;
     http.put("/v1/replies/other/3", &json!({})).expect(201).await?;
     check_eq!(sorts(http, "replies", &own).await?.len(), 2);
     own["scan"] = json!(false);
-    check_eq!(sorts(http, "replies", &own).await?, ["2"]);
-    ensure!(query(http, "replies", &own).await?["warnings"].is_array());
+    let refusal = http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    ensure!(refusal.detail.contains(r#""acme"/"1""#), "{}", refusal.detail);
     for path in ["/v1/replies?id=r1", r#"/v1/replies:count?filter=id="r1""#] {
-        ensure!(read(http, path, "warnings").await?.is_array(), "{path}");
+        http.get(path).refused(ProblemKind::NO_INDEX).await?;
     }
     check_eq!(query(http, "replies", &json!({"filter": r#"id = "other""#})).await?["warnings"], Value::Null);
-    one_tenant_stores_ids(http).await
+    many_items_store_ids(http).await
 }
 
-/// However many items of one tenant store ids, no query is refused for them. That changes once most tenants do so.
-async fn one_tenant_stores_ids(http: &Http) -> Result<()> {
+/// A sample cannot tell which ids they store.
+async fn many_items_store_ids(http: &Http) -> Result<()> {
     http.create_collection("drafts", &json!({"sortKey": true})).await?;
-    let fill = async |id: &str| {
-        let put = |n| json!({"collection": "drafts", "sort": format!("{n}"), "put": {"id": format!("t{n}")}});
+    for tenant in 0..24 {
+        let put = |n| json!({"collection": "drafts", "sort": format!("{n}"), "put": {"id": format!("t{tenant}-{n}")}});
         let ops = json!({"ops": (0..300).map(put).collect::<Vec<_>>()});
-        http.post(&format!("/v1/partitions/{id}:transact"), &ops).expect(200).await.map(drop)
-    };
-    fill("eve").await?;
-    http.put("/v1/drafts/t1/a", &json!({})).expect(201).await?;
-    for n in 0..8 {
-        let filter = format!("id = \"t{n}\"");
-        let found = sorts(http, "drafts", &json!({"filter": filter, "strict": true})).await?;
-        check_eq!(found.len(), usize::from(n == 1), "{filter}");
+        http.post(&format!("/v1/partitions/tenant{tenant}:transact"), &ops).expect(200).await?;
+    }
+    for id in ["ann", "t7-299"] {
+        http.put(&format!("/v1/drafts/{id}/a"), &json!({})).expect(201).await?;
+    }
+    for (id, status) in [("ann", 200), ("nobody", 200), ("t7-299", 400), ("t8-299", 400)] {
+        let filter = format!("id = \"{id}\"");
+        http.post("/v1/drafts:query", &json!({"filter": filter})).expect(status).await?;
         let count = json!({"filter": filter, "select": {"n": {"count": true}}});
-        http.post("/v1/drafts:aggregate", &count).expect(200).await?;
-        check_eq!(read(http, &format!("/v1/drafts:count?filter={filter}"), "count").await?, found.len());
+        http.post("/v1/drafts:aggregate", &count).expect(status).await?;
+        http.get(&format!("/v1/drafts:count?filter={filter}")).expect(status).await?;
     }
-    for n in 0..24 {
-        fill(&format!("tenant{n}")).await?;
-    }
-    http.post("/v1/drafts:query", &json!({"filter": r#"id = "t299""#}))
-        .refused(ProblemKind::NO_INDEX)
-        .await?;
     Ok(())
+}
+
+/// The oldest index of a field decides, also in a copy that an export or a dump makes.
+pub async fn letter_case(http: &Http) -> Result<()> {
+    let by_name = json!({"fields": [{"field": "name", "ignoreCase": true}], "unique": true});
+    let mut of_ascii = by_name.clone();
+    of_ascii["folding"] = json!("ascii");
+    indexed(http, "handles", &of_ascii).await?;
+    load(http, "handles", ["jürgen", "JÜRGEN"].map(|name| json!({"name": name, "n": 1}))).await?;
+    let repeated = http.put(&indexes::path("handles", "main"), &by_name).expect(200).await?.json()?;
+    check_eq!(repeated["folding"], "ascii");
+    let by_both =
+        json!({"fields": [{"field": "name", "ignoreCase": true}, {"field": "n", "type": "number"}]});
+    indexes::create(http, "handles", "newer", &by_both).await?;
+
+    let exported = borough(http, "export handles --full", "", 0).await?.out;
+    borough(http, "import handles-imported -", &exported, 0).await?;
+    let dumped = borough(http, "apply --dump --prefix handles-", "", 0).await?.out;
+    borough(http, "apply - --prefix handles-applied-", &dumped, 0).await?;
+    for copy in ["handles-imported", "handles-applied-imported"] {
+        for (name, folding) in [("main", "ascii"), ("newer", "unicode")] {
+            check_eq!(read(http, &indexes::path(copy, name), "folding").await?, folding, "{copy}");
+        }
+    }
+
+    for matches in [1, 2] {
+        for (order_by, scan) in [("", false), ("n", false), ("name", false), ("", true)] {
+            let body = json!({"filter": r#"name = "Jürgen""#, "orderBy": order_by, "scan": scan});
+            check_eq!(pages(http, "handles", body.clone()).await?.len(), matches, "{body}");
+        }
+        check_eq!(walk(http, "/v1/handles?name=J%C3%BCrgen&orderBy=n", "id").await?.len(), matches);
+        if matches == 1 {
+            http.delete(&indexes::path("handles", "main")).expect(204).await?;
+        }
+    }
+
+    indexed(http, "nicknames", &by_name).await?;
+    http.put("/v1/nicknames/1", &json!({"name": "jürgen"})).expect(201).await?;
+    for name in ["JÜRGEN", "ju\u{308}rgen"] {
+        http.put("/v1/nicknames/2", &json!({"name": name})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    }
+    http.put("/v1/nicknames/2", &json!({"name": "jurgen"})).expect(201).await.map(drop)
 }
 
 /// Documents without the ordered field come first, on every way to a query, and cost no sort.
@@ -177,6 +213,8 @@ pub async fn ids(http: &Http) -> Result<()> {
     http.put("/v1/invoices/0a", &json!({})).expect(201).await?;
     let all: Vec<_> = (0..12).map(|n| json!(n.to_string())).chain([json!("0a")]).collect();
     page_by_id(http, "invoices", true, &all).await?;
+    let range = json!({"filter": r#"id >= "1" AND id < "4""#, "orderBy": "id", "scan": true});
+    check_eq!(members(&query(http, "invoices", &range).await?, "id"), ["1", "10", "11", "2", "3"]);
 
     indexed(http, "vouchers", &json!({"fields": [{"field": "id"}]})).await?;
     load(http, "vouchers", (0..12).map(|_| json!({}))).await?;
@@ -244,7 +282,10 @@ pub async fn ids(http: &Http) -> Result<()> {
     }
 
     let update = json!({"add": {"n": 1}, "if": r#"id > 9 AND id < "9""#});
-    http.post("/v1/invoices/11:update", &update).expect(200).await.map(drop)
+    http.post("/v1/invoices/11:update", &update).expect(200).await?;
+    // This one stores its id as a number.
+    let update = json!({"add": {"n": 1}, "if": r#"id > "10""#});
+    http.post("/v1/invoices/3:update", &update).expect(200).await.map(drop)
 }
 
 async fn page_by_id(http: &Http, collection: &str, scan: bool, all: &[Value]) -> Result<()> {

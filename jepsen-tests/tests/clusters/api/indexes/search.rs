@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ReadKey;
 use borough_proto::problem::ProblemKind;
-use borough_proto::query::Expression;
+use borough_proto::query::{Case, Expression};
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -39,6 +39,7 @@ async fn contract() -> Result<()> {
     cases.run("partial and new indexes", super::sorting::partial_and_new_indexes(http)).await;
     cases.run("an index or a range changes only a partition's cost", super::results::partitions(http)).await;
     cases.run("an order removes no document", Box::pin(super::results::missing_fields(cluster))).await;
+    cases.run("the oldest index decides on case", Box::pin(super::results::letter_case(http))).await;
     cases.run("ids have one order, however they are stored", super::results::ids(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
@@ -85,7 +86,8 @@ pub async fn pages(http: &Http, path: &str, mut body: Value) -> Result<Vec<Value
 
 /// The times of the articles that match, in this order.
 pub fn expected(filter: &str, order_by: &str) -> Result<Vec<Value>> {
-    let filter = Expression::parse(filter)?.ignoring_case(&["author".to_owned()]);
+    let filter = Expression::parse(filter)?
+        .ignoring_case(|path| if path == "author" { Case::Unicode } else { Case::Exact });
     let mut all: Vec<_> =
         (0..ARTICLES).map(article).filter(|one| filter.matches(one.to_string().as_bytes())).collect();
     for key in order_by.rsplit(", ") {

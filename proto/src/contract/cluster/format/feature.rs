@@ -22,6 +22,8 @@ pub enum Feature {
     NumericKeys,
     /// Ids of digits sort and page as numbers, however their documents store them, also in new indexes.
     IdOrder,
+    /// In a write's `if` and in new definitions, a bound such as `id < "98"` compares text, however the id is stored.
+    TextBounds,
     /// A time may end in one of Go's numeric zone names.
     NumericZones,
     /// `ILIKE` folds `İ` to `i`.
@@ -77,6 +79,8 @@ pub enum Feature {
     ElementGroups,
     /// Secondary indexes, and the definitions that shards keep of them.
     Indexes,
+    /// A new index that ignores case does so in all alphabets, and also ignores how a letter is composed.
+    UnicodeFolding,
     /// Global indexes, and array or descending fields.
     IndexOptions,
     /// Partial indexes, timestamp fields, and fields whose paths start with a dot.
@@ -283,9 +287,12 @@ impl Feature {
             | Self::InheritedReserves
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
-            Self::CheckedJobTimes | Self::SharedReferrers | Self::RuleChanges | Self::CollectionNullRows => {
-                V8
-            }
+            Self::TextBounds
+            | Self::UnicodeFolding
+            | Self::CheckedJobTimes
+            | Self::SharedReferrers
+            | Self::RuleChanges
+            | Self::CollectionNullRows => V8,
         }
     }
 
@@ -388,6 +395,8 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
     (
         V8,
         &[
+            "new indexes that ignore case in all alphabets",
+            "comparing `id < \"98\"` as text in `if`, however the id is stored",
             "new indexes that also order the documents without their fields",
             "cascades that delete no document with other targets",
             "changing rules through several routers at once",

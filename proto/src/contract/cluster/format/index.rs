@@ -58,7 +58,9 @@ impl wire::IndexInfo {
 
     /// The oldest data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
-        if self.refers_through_array() {
+        if self.fields.iter().any(|field| field.folds_unicode) {
+            Feature::UnicodeFolding.format()
+        } else if self.refers_through_array() {
             Feature::ReferenceArrays.format()
         } else if self.reference.is_some() {
             Feature::References.format()

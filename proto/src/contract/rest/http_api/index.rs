@@ -29,6 +29,20 @@ pub struct IndexDefinition {
     )]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub condition: Option<String>,
+    /// What `ignoreCase` ignores. By default an existing index keeps its folding, and a new one gets `unicode`, or `ascii`
+    /// below data format 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folding: Option<Folding>,
+}
+
+/// `unicode` ignores case in all alphabets, and how a letter is composed. `ascii` treats only A-Z as a-z.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Folding {
+    Ascii,
+    Unicode,
 }
 
 /// An empty condition would silently index every document.
@@ -42,7 +56,7 @@ fn not_empty<'de, D: Deserializer<'de>>(member: D) -> Result<Option<String>, D::
 impl IndexDefinition {
     pub fn new(fields: impl IntoIterator<Item = IndexField>) -> Self {
         let fields = fields.into_iter().collect();
-        Self { fields, unique: false, scope: IndexScope::Collection, condition: None }
+        Self { fields, unique: false, scope: IndexScope::Collection, condition: None, folding: None }
     }
 
     /// Makes it a partial index, of the documents that meet `condition`.
@@ -78,7 +92,7 @@ pub struct IndexField {
     pub field: String,
     #[serde(default, rename = "type")]
     pub kind: FieldType,
-    /// Treats A-Z as a-z.
+    /// Ignores case, in the index and in all queries, unless an older index has the field.
     #[serde(default)]
     pub ignore_case: bool,
     /// The field is an array, and each element has the `type`. One field of an index can be.
@@ -186,6 +200,9 @@ pub struct Index {
     /// Of a partial index: the condition that its documents meet.
     #[serde(default, rename = "where", skip_serializing_if = "Option::is_none")]
     pub condition: Option<String>,
+    /// Set if a field has `ignoreCase`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub folding: Option<Folding>,
     /// `building` or `ready`.
     pub state: String,
     /// The id of the operation that builds it.
@@ -203,7 +220,16 @@ impl Index {
 
     pub fn definition(&self) -> IndexDefinition {
         let fields = self.fields.iter().map(|field| IndexField { partial: false, ..field.clone() }).collect();
-        IndexDefinition { fields, unique: self.unique, scope: self.scope, condition: self.condition.clone() }
+        // A router before release 0.8 names no folding, and has only this one.
+        let folding =
+            self.folding.or(self.fields.iter().any(|field| field.ignore_case).then_some(Folding::Ascii));
+        IndexDefinition {
+            fields,
+            unique: self.unique,
+            scope: self.scope,
+            condition: self.condition.clone(),
+            folding,
+        }
     }
 }
 
@@ -262,6 +288,7 @@ impl From<FieldKind> for FieldType {
 
 impl From<IndexDefinition> for wire::IndexInfo {
     fn from(definition: IndexDefinition) -> Self {
+        let is_unicode = definition.folding != Some(Folding::Ascii);
         let fields = definition.fields.into_iter().map(
             |IndexField { field, kind, ignore_case, array, descending, partial: _ }| {
                 let kind = match kind {
@@ -272,7 +299,8 @@ impl From<IndexDefinition> for wire::IndexInfo {
                     FieldType::Words => FieldKind::Words,
                 };
                 let path = canonical(&field).into_owned();
-                wire::IndexField { path, kind: kind.into(), ignore_case, array, descending }
+                let folds_unicode = ignore_case && is_unicode;
+                wire::IndexField { path, kind: kind.into(), ignore_case, folds_unicode, array, descending }
             },
         );
         let partition_scope = definition.scope == IndexScope::Partition;
@@ -285,6 +313,14 @@ impl From<IndexDefinition> for wire::IndexInfo {
             condition: definition.condition.unwrap_or_default(),
             ..Self::default()
         }
+    }
+}
+
+impl wire::IndexInfo {
+    /// `None` unless a field ignores case.
+    pub fn folding(&self) -> Option<Folding> {
+        let field = self.fields.iter().find(|field| field.ignore_case)?;
+        Some(if field.folds_unicode { Folding::Unicode } else { Folding::Ascii })
     }
 }
 
@@ -308,6 +344,7 @@ impl From<&wire::IndexInfo> for Index {
                 (false, false) => IndexScope::Collection,
             },
             condition: (!info.condition.is_empty()).then(|| info.condition.clone()),
+            folding: info.folding(),
             state: if info.state() == wire::IndexState::Ready { "ready" } else { "building" }.to_owned(),
             operation: info.operation.to_string(),
             warnings: Vec::new(),

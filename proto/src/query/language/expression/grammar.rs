@@ -203,7 +203,7 @@ impl<'a> Grammar<'a> {
         }
         self.fields.push(Field {
             path: path.into_owned(),
-            ignore_case: false,
+            case: crate::query::Case::Exact,
             is_extended,
             has_new_time: false,
             id_order: None,

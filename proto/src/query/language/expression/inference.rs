@@ -4,7 +4,8 @@
 
 use std::cell::Cell;
 
-use super::{Expression, Field, Node, Test, Type, compares, fold};
+use super::{Expression, Field, Node, Test, Type, compares};
+use crate::query::Case;
 use crate::query::filter::Operator;
 use crate::query::like::Pattern;
 use crate::query::value::Value;
@@ -113,12 +114,12 @@ impl Atom<'_> {
 
     /// Whether it holds for other cases of a text too.
     fn is_folded(self) -> bool {
-        self.field.ignore_case
+        self.field.case != Case::Exact
             && match self.kind {
                 Kind::Compare(_, value) | Kind::Has(value) => {
                     matches!(value, Value::Text(text) if !text.is_empty())
                 }
-                Kind::Like(pattern) => !pattern.is_folded,
+                Kind::Like(pattern) => pattern.depends_on(self.field.case),
                 Kind::Is(_) => false,
             }
     }
@@ -153,7 +154,7 @@ impl Atom<'_> {
             (true, _) => {}
             _ if self.is_time || self.is_folded() => return None,
             (false, true) => value = value.indexed_as(FieldKind::Timestamp).unwrap_or(Value::Null),
-            (false, false) => fold(&mut value),
+            (false, false) => value.fold(other.field.case),
         }
         match (other.kind, &value) {
             (Kind::Compare(operator, bound), _) => Some(compares(&value, operator, bound)),
@@ -221,7 +222,7 @@ mod tests {
         for (filter, condition) in cases.split([';', '\n']).map(|case| case.split_once("=>").unwrap()) {
             assert!(parse(filter).entails(&parse(condition)), "{filter} => {condition}");
         }
-        let folded = parse(r#"a = "X""#).ignoring_case(&["a".to_owned()]);
+        let folded = parse(r#"a = "X""#).ignoring_case(|_| Case::Unicode);
         assert!(folded.entails(&parse(r#"a != "" AND a > "" AND a != null"#)));
     }
 
@@ -249,7 +250,8 @@ mod tests {
             .map(|(parsed, text)| (matched(&parsed), parsed, text))
             .collect();
         for (_, exact, text) in &conditions {
-            for filter in [exact.clone(), exact.clone().ignoring_case(&["f".to_owned()])] {
+            for case in [Case::Exact, Case::Ascii, Case::Unicode] {
+                let filter = exact.clone().ignoring_case(|_| case);
                 let own = matched(&filter);
                 for (theirs, condition, other) in &conditions {
                     assert!(

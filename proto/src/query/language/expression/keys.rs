@@ -2,8 +2,9 @@
 //! stores it. Data format 5.
 //!
 //! From format 6, the ids of an unsorted collection also have one order: those of digits by their number, then the
-//! others as text. Only the bounds of a query that has this order follow it. Other bounds compare the id as it is
-//! stored, because `id >= "2026" AND id < "2027"` must keep finding `20260301`.
+//! others as text. Only the bounds of a query that has this order follow it. Other strings compare the id as text,
+//! because `id >= "2026" AND id < "2027"` must find `20260301`. Before format 8, a bound of digits compares numbers in
+//! the documents that store their id as a number.
 
 use std::cmp::Ordering;
 
@@ -11,6 +12,7 @@ use super::{Expression, Found, Operator, Test, Value, compares, contains};
 use crate::decimal::Decimal;
 use crate::format::Feature;
 use crate::limits::ID_BYTES_MAX;
+use crate::query::Case;
 use crate::wire::IdOrder;
 
 /// The number that is written exactly like this key.
@@ -26,11 +28,11 @@ pub(crate) fn number_of(id: &str) -> Option<i128> {
 }
 
 /// Appends bytes that sort in the order of ids.
-pub(crate) fn encode_id(id: &str, ignore_case: bool, out: &mut Vec<u8>) {
+pub(crate) fn encode_id(id: &str, case: Case, out: &mut Vec<u8>) {
     if let Some(number) = number_of(id).and_then(|number| Decimal::parse(&number.to_string())) {
-        Value::Number(number).encode(false, out);
+        Value::Number(number).encode(Case::Exact, out);
     }
-    Value::Text(id.into()).encode(ignore_case, out);
+    Value::Text(id.into()).encode(case, out);
 }
 
 /// The order of ids.
@@ -110,6 +112,15 @@ impl Expression {
         self.tests().into_iter().any(|(path, test)| path == "id" && text_bound(test).is_some())
     }
 
+    /// Its first bound such as `id < "98"`, whose result before data format 8 depends on how a document stores its id.
+    pub(crate) fn quoted_number(&self) -> Option<&str> {
+        let bounds = self.tests().into_iter().filter(|&(path, _)| path == "id");
+        bounds
+            .filter_map(|(_, test)| text_bound(test))
+            .map(|(_, text)| text)
+            .find(|text| integer(text).is_some())
+    }
+
     #[must_use]
     pub(crate) fn with_id_order(mut self, order: IdOrder) -> Self {
         self.fields.iter_mut().for_each(|field| field.id_order = Some(order));
@@ -151,10 +162,14 @@ impl<'a> Found<'a, '_> {
     /// Whether the other spelling passes a comparison.
     pub(super) fn passes_as_key(&self, test: &Test) -> bool {
         let Some(key) = self.other_spelling() else { return false };
+        let is_text = match self.field.id_order {
+            Some(order) => order == IdOrder::Text,
+            None => Feature::TextBounds.is_in(self.subject.format),
+        };
         match (test, &key) {
-            // These ids are ordered as numbers, so `id > "9"` must find 10, or paging by id would skip it.
             (Test::Compare(operator, Value::Text(bound)), Value::Text(id))
-                if *operator != Operator::Equal
+                if !is_text
+                    && *operator != Operator::Equal
                     && self.field.path == "id"
                     && integer(id).and(integer(bound)).is_some() =>
             {
@@ -171,7 +186,7 @@ impl<'a> Found<'a, '_> {
 mod tests {
     use super::super::{Expression, Source};
     use crate::document::DOCUMENT_ADD_ID;
-    use crate::format::{V4, V5, V6};
+    use crate::format::{V4, V5, V6, V7, V8};
     use crate::wire::IdOrder;
 
     #[test]
@@ -179,7 +194,7 @@ mod tests {
         let ids = ["-3", "0", "007", "7", "9", "10", "099", "100", "+1", "0a", "2026-03-01", "a"];
         assert!(ids.is_sorted_by_key(|id| {
             let mut encoded = Vec::new();
-            super::encode_id(id, false, &mut encoded);
+            super::encode_id(id, super::Case::Exact, &mut encoded);
             encoded
         }));
         for (place, id) in ids.into_iter().enumerate() {
@@ -210,6 +225,22 @@ mod tests {
             let document = Source { id, sort: None, flags: DOCUMENT_ADD_ID, body: b"{}" };
             let parsed = Expression::parse(text).unwrap();
             assert_eq!([V5, V6].map(|format| parsed.matches_in_format(document, format)), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_quoted_bound_compares_text_however_an_id_is_stored_from_format_8() {
+        let parsed = Expression::parse(r#"id < "98""#).unwrap();
+        for (flags, body, before) in
+            [(DOCUMENT_ADD_ID, "{}", true), (0, r#"{"id":"104"}"#, true), (0, r#"{"id":104}"#, false)]
+        {
+            let document = Source { id: "104", sort: None, flags, body: body.as_bytes() };
+            assert_eq!(
+                [V7, V8].map(|format| parsed.matches_in_format(document, format)),
+                [before, true],
+                "{body}"
+            );
+            assert!(parsed.clone().with_id_order(IdOrder::Text).matches_in_format(document, V7), "{body}");
         }
     }
 

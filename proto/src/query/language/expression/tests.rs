@@ -19,7 +19,9 @@ fn conditions_mean_what_the_manual_says() {
         }
     }
     let folded = Expression::parse(r#"s IN ("Z", "xY") AND tags:"RUST" AND not != "Y""#).unwrap();
-    assert!(folded.ignoring_case(&["s".to_owned(), "tags".to_owned()]).matches(DOCUMENT));
+    assert!(
+        folded.ignoring_case(|path| if path == "not" { Case::Exact } else { Case::Ascii }).matches(DOCUMENT)
+    );
 }
 
 #[test]
@@ -95,7 +97,7 @@ fn patterns_times_and_types_mean_what_the_manual_says() {
     }
     let folded =
         Expression::parse(r#"s LIKE "ÉMI%" AND s NOT LIKE "é%" AND s ILIKE "é%" AND at IS TIMESTAMP"#);
-    assert!(folded.unwrap().ignoring_case(&["s".to_owned(), "at".to_owned()]).matches_stored(document));
+    assert!(folded.unwrap().ignoring_case(|_| Case::Ascii).matches_stored(document));
 }
 
 #[test]
@@ -162,6 +164,6 @@ fn a_condition_implies_its_own_terms() {
         assert_eq!(filter.implies(&parse(text)), expected, "{text}");
     }
     // It now also holds for "X".
-    let folded = filter.ignoring_case(&["s".to_owned(), "o.b".to_owned()]);
+    let folded = filter.ignoring_case(|_| Case::Ascii);
     assert!(!folded.implies(&parse(r#"s = "x""#)) && folded.implies(&parse("o.b != null")));
 }

@@ -177,13 +177,13 @@ fn drops(base: char, mark: char) -> bool {
         || (base, mark) == ('\u{435}', '\u{308}')
 }
 
-fn decomposed(character: char) -> Option<&'static str> {
+pub(crate) fn decomposed(character: char) -> Option<&'static str> {
     let place = DECOMPOSED.binary_search_by_key(&u32::from(character), |&(own, _)| own).ok()?;
     DECOMPOSED.get(place).map(|&(_, parts)| parts)
 }
 
 /// The canonical combining class of `mark`.
-fn class_of(mark: char) -> u8 {
+pub(crate) fn class_of(mark: char) -> u8 {
     let after = CLASSES.partition_point(|&(first, _)| first <= u32::from(mark));
     after.checked_sub(1).and_then(|place| CLASSES.get(place)).map_or(0, |&(_, class)| class)
 }

@@ -13,11 +13,11 @@ use crate::limits::{
     AGGREGATE_SELECT_MAX, AGGREGATE_VALUE_BYTES_MAX, DOCUMENT_BYTES_MAX, ELEMENT_GROUPS_BYTES_MAX,
     GROUP_FIELDS_MAX, SUM_PLACES_MAX,
 };
-use crate::query::Invalid;
 use crate::query::filter::within;
 use crate::query::path::{self, Found};
 use crate::query::row::Source;
 use crate::query::value::Value;
+use crate::query::{Case, Invalid};
 use crate::wire::{self, AggregateGroup, MeasureKind, PartialValue};
 
 /// A node ends its reply at this size, and the reader asks for the rest.
@@ -345,14 +345,14 @@ fn encode_contents(json: &str, depth: usize, out: &mut Vec<u8>) {
     {
         out.push(7);
         for (name, value) in members {
-            Value::Text(name.into()).encode(false, out);
+            Value::Text(name.into()).encode(Case::Exact, out);
             encode_contents(value.get(), depth - 1, out);
         }
     } else if let Some(value) = Value::from_json(json) {
-        value.encode(false, out);
+        value.encode(Case::Exact, out);
     } else {
         out.push(8);
-        Value::Text(json.into()).encode(false, out);
+        Value::Text(json.into()).encode(Case::Exact, out);
     }
     out.push(0);
 }

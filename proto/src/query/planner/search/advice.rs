@@ -8,11 +8,11 @@ use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
 use super::words::BY_MATCH;
 use crate::format::Feature;
-use crate::http_api::{FieldType, Index};
+use crate::http_api::{FieldType, Folding, Index};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
 use crate::problem::{FullProblem, ProblemKind};
 use crate::query::shape::{GUESSED_TYPES, suggested_name};
-use crate::query::{Invalid, arrays, path, plan};
+use crate::query::{Case, Invalid, arrays, path, plan};
 use crate::wire::{self, FieldKind, IndexField, IndexState};
 
 fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
@@ -27,9 +27,21 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
         let time = time.filter(|&kind| kind == FieldKind::Timestamp);
         let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
         let has_ilike = terms.on(path).any(Term::is_ilike);
-        let ignore_case = kind == FieldKind::String && known.map_or(has_ilike, |field| field.ignore_case);
+        let wished = if has_ilike { Case::Unicode } else { Case::Exact };
+        let case =
+            scope.map.case_of(scope.collection.id, path).or(known.map(IndexField::case)).unwrap_or(wished);
+        let ignore_case = kind == FieldKind::String && case != Case::Exact;
+        // Set if a new index needs no `folding`, as it never does below data format 8.
+        let folds_unicode = ignore_case && (case == Case::Unicode || !scope.map.has(Feature::UnicodeFolding));
         let array = terms.has_element_of(path);
-        IndexField { path: path.to_owned(), kind: kind.into(), ignore_case, array, ..Default::default() }
+        IndexField {
+            path: path.to_owned(),
+            kind: kind.into(),
+            ignore_case,
+            folds_unicode,
+            array,
+            ..Default::default()
+        }
     };
     let is_listed = |path: &str| terms.on(path).any(|term| term.relation == Relation::OneOf);
     let sorting = terms.order.iter().skip_while(|key| is_listed(&key.path));
@@ -73,7 +85,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     }
     let (is_in_url, missing) = (scope.search.is_in_url, missing(scope, terms));
     let advice = || {
-        let (name, partial) = (&scope.collection.name, partial(scope, terms));
+        let (name, partial) =
+            (&scope.collection.name, partial(scope, terms).or_else(|| overruled(scope, terms)));
         let partial = partial.map(|partial| format!("{partial}; as it is, the query ")).unwrap_or_default();
         let otherwise = match (is_in_url, scope.partition) {
             (false, _) => r#"set "scan": true to read the whole collection"#.to_owned(),
@@ -94,8 +107,13 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let needs_query = hint.is_none() && is_in_url && missing.is_none();
     let problem =
         FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
-    let suggested_index =
-        needed(scope, terms).filter(|_| can_scan).map(|index| Box::new(Index::from(&index).definition()));
+    // Clients of release 0.7 cannot read a definition that names its folding.
+    let suggested = needed(scope, terms).filter(|index| can_scan && index.folding() != Some(Folding::Ascii));
+    let suggested_index = suggested.map(|index| {
+        let mut definition = Index::from(&index).definition();
+        definition.folding = None;
+        Box::new(definition)
+    });
     let recased = |path: &str| {
         let mut indexed =
             scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
@@ -115,7 +133,7 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
 pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let best = scope.search.best(scope, terms, None).map(|fit| fit.index);
     let by_words = scope.word_fits(terms).first().map(|fit| fit.index);
-    let Some(index) = by_words.or(best.filter(|index| !terms.is_misordered_by(index))) else {
+    let Some(index) = by_words.or(best.filter(|index| !scope.is_misordered_by(index))) else {
         return missing(scope, terms);
     };
     // No index that could be created has the order of such a search.
@@ -167,10 +185,27 @@ pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             && (Fit::new(index, terms).is_some() || Fit::of_words(index, terms).is_some())
     })?;
     let (name, condition) = (&index.name, &index.condition);
-    Some(if terms.is_within(index, &[]) {
+    Some(if index.bounds_stored_ids() {
+        format!(
+            "index {name} compares ids as they are stored; create it again after `borough cluster upgrade`"
+        )
+    } else if terms.is_within(index, &|_| Case::Exact) {
         format!("index {name} is partial, and its condition heeds case in a field where queries ignore it")
     } else {
         format!("index {name} is partial, and serves only a filter that implies {condition}")
+    })
+}
+
+/// Names an index that would serve the query, if an older one did not decide on the case of its field.
+fn overruled(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let indexes = scope.usable.iter().filter(|index| index.partition_scope == scope.partition.is_some());
+    indexes.filter(|index| Fit::new(index, terms).is_some()).find_map(|index| {
+        let path = &index.fields.iter().find(|field| scope.case_in(field) != field.case())?.path;
+        let oldest = scope.map.indexes_of(index.collection).find(|one| one.has_field(path, FieldKind::String))?;
+        Some(format!(
+            "index {} would serve it once you delete the older index {}, which decides on the case of {path:?}",
+            index.name, oldest.name
+        ))
     })
 }
 
@@ -256,10 +291,11 @@ fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
     });
     let fields = fields.collect::<Vec<_>>().join(",");
     let partition = if index.partition_scope { r#","scope":"partition""# } else { "" };
+    let folding = if index.folding() == Some(Folding::Ascii) { r#","folding":"ascii""# } else { "" };
     let has_types = index.has_words() || paths.iter().all(|path| indexed(scope, path).is_some());
     let caution = if has_types { "" } else { GUESSED_TYPES };
     format!(
-        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}}}"#,
+        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}{folding}}}"#,
         paths.join(", "),
         scope.collection.name,
         suggested_name(scope.map, scope.collection.id, &paths)

@@ -12,7 +12,7 @@ use crate::query::filter::Operator;
 use crate::query::plan::after;
 use crate::query::row::{claim_key, invert};
 use crate::query::value::Value;
-use crate::query::words;
+use crate::query::{Case, words};
 use crate::wire::{self, IdOrder, IndexField};
 
 /// The encodings of the values that a field may have, in ascending order.
@@ -47,16 +47,22 @@ pub(super) struct Fit<'a> {
 }
 
 impl<'a> Fit<'a> {
+    /// For a query that compares each field as the index does.
     pub fn new(index: &'a wire::IndexInfo, terms: &Terms<'_>) -> Option<Self> {
-        Self::with_id_order(index, terms, IdOrder::Stored)
+        Self::comparing(index, terms, IdOrder::Text, IndexField::case)
     }
 
-    /// `ids` affects only the range.
-    pub fn with_id_order(index: &'a wire::IndexInfo, terms: &Terms<'_>, ids: IdOrder) -> Option<Self> {
+    /// `ids` affects only the range. `case_in` says how the query compares a field of the index.
+    pub fn comparing(
+        index: &'a wire::IndexInfo,
+        terms: &Terms<'_>,
+        ids: IdOrder,
+        case_in: impl Fn(&IndexField) -> Case,
+    ) -> Option<Self> {
         if index.has_words() {
             return None;
         }
-        let terms = &terms.for_index(index);
+        let terms = &terms.for_index(index, case_in);
         let (mut fixed, mut runs) = (Vec::new(), 1);
         for field in &index.fields {
             let Some(values) = values_of(field, terms, index.has_ordered_ids(field)) else { break };
@@ -80,7 +86,7 @@ impl<'a> Fit<'a> {
         if free.iter().any(|field| field.array) {
             return None;
         }
-        let null = encoded(&Value::Null, false);
+        let null = encoded(&Value::Null, Case::Exact);
         let is_one_value = |(_, values): &(&IndexField, Values)| values.len() == 1 && !values.contains(&null);
         let is_lookup =
             index.unique && !index.partition_scope && free.is_empty() && fixed.iter().all(is_one_value);
@@ -205,9 +211,9 @@ impl<'a> Fit<'a> {
     }
 }
 
-fn encoded(value: &Value<'_>, ignore_case: bool) -> Vec<u8> {
+fn encoded(value: &Value<'_>, case: Case) -> Vec<u8> {
     let mut bytes = Vec::new();
-    value.encode(ignore_case, &mut bytes);
+    value.encode(case, &mut bytes);
     bytes
 }
 
@@ -227,10 +233,10 @@ fn fitting(field: &IndexField, term: &Term<'_>, as_ids: bool) -> Values {
     let encodings = values.map(|value| match value {
         Value::Text(id) if as_ids => {
             let mut bytes = Vec::new();
-            encode_id(id, field.ignore_case, &mut bytes);
+            encode_id(id, field.case(), &mut bytes);
             bytes
         }
-        _ => encoded(value, field.ignore_case),
+        _ => encoded(value, field.case()),
     });
     encodings.collect()
 }
@@ -240,7 +246,7 @@ fn values_of(field: &IndexField, terms: &Terms<'_>, as_ids: bool) -> Option<Valu
     let relation = if field.array { Relation::Has } else { Relation::OneOf };
     let mut values = fitting(field, terms.on(&field.path).find(|term| term.relation == relation)?, as_ids);
     values.retain(|value| value.len() <= INDEX_VALUE_BYTES_MAX + 2 * INDEX_FIELDS_MAX);
-    let null = encoded(&Value::Null, false);
+    let null = encoded(&Value::Null, Case::Exact);
     for term in terms.on(&field.path).filter(|_| !field.array) {
         let others = fitting(field, term, as_ids);
         values.retain(|value| match term.relation {
@@ -290,14 +296,14 @@ pub(super) fn range(
     ranges: &[&Term<'_>],
     is_id: impl Fn(&Term<'_>) -> bool,
 ) -> (Vec<u8>, Vec<u8>) {
-    let null = stored(field, encoded(&Value::Null, false));
+    let null = stored(field, encoded(&Value::Null, Case::Exact));
     // No value starts with 0xff, inverted or not.
     let (mut start, mut end) =
         if field.descending { (Vec::new(), null) } else { (after(&null), vec![u8::MAX]) };
     for term in ranges {
         if let Some(prefixes) = term.prefixes(field) {
             let [one, other] = prefixes.map(|prefix| {
-                let mut at = stored(field, encoded(&Value::Text(prefix.into()), field.ignore_case));
+                let mut at = stored(field, encoded(&Value::Text(prefix.into()), field.case()));
                 // The terminator.
                 at.pop();
                 at

@@ -144,29 +144,17 @@ impl KeyDoubt {
     }
 }
 
-/// The bounds such as `id < "98"`, which compare a document's id as a number only if it stores one.
-pub(super) fn quoted_numbers(scope: &Scope<'_>) -> Vec<IdBound> {
-    if scope.collection.sort_key || scope.id_order() == wire::IdOrder::Numeric {
-        return Vec::new();
-    }
-    let mut bounds = scope.id_bounds();
-    bounds.retain(|bound| number_of(&bound.text).is_some_and(|number| number.to_string() == bound.text));
-    bounds
+/// A bound such as `id < "98"` that compares text, which is a mistake where ids are stored as numbers.
+pub(super) fn quoted_number(scope: &Scope<'_>) -> Option<String> {
+    let text = scope.search.filter.as_ref()?.quoted_number()?;
+    (scope.id_order() != wire::IdOrder::Numeric).then(|| text.to_owned())
 }
 
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 impl IdBound {
-    /// Whether one of [`quoted_numbers`] compares this document's id as a number.
+    /// Whether the document stores its id as a number.
     pub fn compares_number(document: &wire::Document) -> bool {
         matches!(value(document, "id"), Some(Value::Number(_)))
-    }
-
-    /// Whether it would treat the document otherwise if that stored its id as a number.
-    pub fn depends_on_type(&self, document: &wire::Document) -> bool {
-        let id = document.id.as_str();
-        number_of(id).is_some()
-            && !Self::compares_number(document)
-            && self.admits_as_text(id) != self.admits_in_order(id)
     }
 
     /// The warning, if it may be no cursor, and would treat one of these documents otherwise as text. `is_id` says

@@ -19,7 +19,7 @@ use crate::problem::FullProblem;
 use crate::query::expression::IdBound;
 use crate::query::filter::{Operator, within};
 use crate::query::value::Value;
-use crate::query::{Expression, Invalid};
+use crate::query::{Case, Expression, Invalid};
 use crate::wire::{self, IdOrder, IndexState};
 
 /// The members of `request` that bound its sort keys, each with its name.
@@ -92,9 +92,8 @@ impl Search {
         let ready = map.indexes_of(collection.id).filter(|index| index.state() == IndexState::Ready);
         let mut fields = ready.flat_map(|index| &index.fields);
         let has_other_spellings = terms.says_time("id")
-            || fields.any(|field| {
-                field.path == "id" && (field.ignore_case || field.kind() == wire::FieldKind::Timestamp)
-            });
+            || map.case_of(collection.id, "id").is_some_and(|case| case != Case::Exact)
+            || fields.any(|field| field.path == "id" && field.kind() == wire::FieldKind::Timestamp);
         collection.sort_key && !self.exact && !has_other_spellings
     }
 
@@ -147,6 +146,13 @@ impl wire::IndexInfo {
             && !siblings.any(Self::has_ids_as_text)
     }
 
+    /// Whether its condition compares ids as they are stored, so that it may lack a match of the same text in a query.
+    pub(super) fn bounds_stored_ids(&self) -> bool {
+        !self.condition.is_empty()
+            && !Feature::TextBounds.is_in(self.defined_in)
+            && Expression::parse(&self.condition).is_ok_and(|own| own.quoted_number().is_some())
+    }
+
     fn has_ids_as_text(&self) -> bool {
         !self.orders_ids && self.has_field("id", wire::FieldKind::String)
     }
@@ -155,7 +161,7 @@ impl wire::IndexInfo {
 impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
-        if self.has_id_order() { order == IdOrder::Stored || !index.bounds_id() } else { !index.orders_ids }
+        if self.has_id_order() { order != IdOrder::Numeric || !index.bounds_id() } else { !index.orders_ids }
     }
 
     /// Whether the collection has the order of ids. An index from before format 6 that has them as text decides, even
@@ -174,7 +180,7 @@ impl Scope<'_> {
         self.search.filter.as_ref().map(Expression::id_bounds).unwrap_or_default()
     }
 
-    /// Whether the search has that order, and not that of the ids as they are stored.
+    /// Whether the search has that order, and not that of text.
     ///
     /// A bound at the far end of the order is no cursor. It may be meant as text, and is the same on all pages, so it
     /// can decide for them all. So does any bound of a write, whose matches must not depend on its order.
@@ -189,11 +195,19 @@ impl Scope<'_> {
     /// How its bounds on `id` compare. They always agree with an order by id, or paging would lose documents.
     pub(super) fn id_order(&self) -> IdOrder {
         let is_ordered = self.search.order.iter().any(|key| key.path == "id") && self.sort_key("id").by_id;
-        if is_ordered && !self.id_bounds().is_empty() { IdOrder::Numeric } else { IdOrder::Stored }
+        if is_ordered && !self.id_bounds().is_empty() { IdOrder::Numeric } else { IdOrder::Text }
+    }
+
+    /// Whether its bounds make it order all ids as text, also those that are stored as numbers.
+    pub(super) fn orders_ids_as_text(&self) -> bool {
+        !self.collection.sort_key && !self.orders_by_id() && !self.id_bounds().is_empty()
     }
 
     /// Whether the nodes must sort, because `index` has the order of ids and the search has not.
     pub(super) fn misorders_ids(&self, terms: &Terms<'_>, index: &wire::IndexInfo) -> bool {
+        if index.has_field("id", wire::FieldKind::Number) {
+            return terms.order.iter().any(|key| key.path == "id") && self.orders_ids_as_text();
+        }
         // The two orders differ only in the ids of digits.
         let excludes_digits = terms.on("id").any(|term| match (term.relation, term.values.as_slice()) {
             (Relation::Range(Operator::Greater | Operator::AtLeast), [Value::Text(bound)]) => {

@@ -136,7 +136,7 @@ impl<'a> Planner<'a> {
                 best = self.scope.in_key_order(self.continued, order.reverse);
             }
         }
-        best.filter(|fit| self.search.exact || !self.terms.is_misordered_by(fit.index))
+        best.filter(|fit| !self.scope.is_misordered_by(fit.index))
     }
 
     /// The order in which reading by key serves the query. `None` if it does not.
@@ -170,10 +170,10 @@ impl<'a> Planner<'a> {
             && ids.len() <= 1
             && self.token.is_none()
         {
-            return Ok(self.scope.selection(Access::Ids(ids), &[fit.index]));
+            return Ok(self.scope.selection(Access::Ids(ids)));
         }
         let needs_sort = self.scope.misorders_ids(&self.terms, fit.index);
-        let selection = self.scope.selection(Access::Index(Box::new(fit)), &[]);
+        let selection = self.scope.selection(Access::Index(Box::new(fit)));
         Ok(if needs_sort { self.scope.sorted(selection) } else { selection })
     }
 
@@ -183,11 +183,11 @@ impl<'a> Planner<'a> {
             Some(ids) => Access::Ids(ids),
             None => Access::Scan { reverse: order.reverse },
         };
-        self.scope.selection(access, &[])
+        self.scope.selection(access)
     }
 
     fn read_all(&self) -> Selection {
-        self.scope.selection(Access::Scan { reverse: false }, &[])
+        self.scope.selection(Access::Scan { reverse: false })
     }
 
     /// `None` if nothing finds the matches, or the query must not be sorted.
@@ -199,10 +199,11 @@ impl<'a> Planner<'a> {
         let found = match self.scope.unordered() {
             Some(found) => found,
             None if self.continues_sort_of_all() => self.read_all(),
+            None if self.search.filter.is_none() => return None,
             None => {
-                // An index that has times in the order of their text can still provide the matches.
+                // An index that has another order of the same fields can still provide the matches.
                 let fit = self.search.best(&self.scope, &self.terms, None).filter(is_ready)?;
-                self.scope.selection(Access::Index(Box::new(fit)), &[])
+                self.scope.selection(Access::Index(Box::new(fit)))
             }
         };
         let is_in_order =
@@ -244,7 +245,7 @@ impl<'a> Planner<'a> {
         if let Some(KeyOrder { reverse }) = self.sort_key_order
             && selection.sorts()
         {
-            return Some(self.scope.selection(Access::Scan { reverse }, &[]));
+            return Some(self.scope.selection(Access::Scan { reverse }));
         }
         // A sort may read more rows than `skip` or `totalSize` may read in an index.
         let sort_may_help = selection.skip > 0 || selection.total_size;

@@ -19,8 +19,8 @@ use crate::ClusterMap;
 use crate::format::Feature;
 use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
 use crate::query::value::Value;
-use crate::query::{Expression, path, row};
-use crate::wire::{self, IndexInfo, IndexState, Tokenizer};
+use crate::query::{Case, Expression, path, row};
+use crate::wire::{self, FieldKind, IndexInfo, IndexState, Tokenizer};
 
 impl IndexInfo {
     /// Whether `filter` repeats the index's condition, so that the documents without a row cannot match.
@@ -38,13 +38,10 @@ pub(super) struct Scope<'a> {
     pub map: &'a ClusterMap,
     pub collection: &'a wire::CollectionInfo,
     pub partition: Option<&'a str>,
-    /// The indexes that have all matches of the filter, or of a branch that they serve. Others have no effect on the
-    /// search. The oldest come first, but those whose condition is only inferred come last.
+    /// The indexes that have all matches of the filter, or of a branch that they serve. The oldest come first.
     pub usable: Vec<&'a IndexInfo>,
     /// The usable word indexes, which say nothing about the case or type of their fields.
     pub word_indexes: Vec<&'a IndexInfo>,
-    /// If there is a partial index: the fields in which the filter may ignore case.
-    pub folded: Vec<String>,
 }
 
 /// How the matches of some terms are found.
@@ -64,50 +61,66 @@ impl<'a> Scope<'a> {
         collection: &'a wire::CollectionInfo,
         partition: Option<&'a str>,
     ) -> Self {
-        let filter = search.filter.as_ref();
-        let (mut usable, mut folded): (Vec<_>, _) =
-            (map.indexes_of(collection.id).filter(|_| !search.is_definition).collect(), Vec::new());
+        let mut scope =
+            Self { search, map, collection, partition, usable: Vec::new(), word_indexes: Vec::new() };
+        let mut usable: Vec<_> = map.indexes_of(collection.id).filter(|_| !search.is_definition).collect();
         if usable.iter().any(|index| !index.condition.is_empty()) {
-            let terms = Terms::new(filter, &[]);
+            let terms = Terms::new(search.filter.as_ref(), &[]);
             let branches: Vec<_> =
                 (0..terms.nodes.len()).filter_map(|place| terms.in_branches(place)).flatten().collect();
-            let is_usable = |index: &IndexInfo, folded: &[String]| {
+            usable.retain(|index| {
                 let serves =
-                    |branch: &Terms<'_>| Fit::new(index, branch).is_some() && branch.is_within(index, folded);
-                terms.is_within(index, folded) || branches.iter().any(serves)
-            };
-            usable.retain(|index| is_usable(index, &[]));
-            let fields = usable.iter().flat_map(|index| &index.fields).filter(|field| field.ignore_case);
-            folded = fields.map(|field| field.path.clone()).collect();
-            usable.retain(|index| folded.is_empty() || is_usable(index, &folded));
-            usable.sort_by_cached_key(|index| !index.is_complete_for(filter));
+                    |branch: &Terms<'_>| Fit::new(index, branch).is_some() && scope.covers(index, branch);
+                scope.covers(index, &terms) || branches.iter().any(serves)
+            });
         }
-        let word_indexes = usable.iter().copied().filter(|index| index.has_words()).collect();
-        usable.retain(|index| !index.has_words());
-        Self { search, map, collection, partition, usable, word_indexes, folded }
+        (scope.word_indexes, scope.usable) = usable.into_iter().partition(|index| index.has_words());
+        scope
     }
 
-    /// The definition that decides on a field's case and type: that in an index which is `used`, or else the oldest.
-    /// An index decides even where it is not used, so that results do not depend on the plan.
-    pub fn field(&self, used: &[&'a IndexInfo], path: &str) -> Option<&'a wire::IndexField> {
-        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
-        let used = used.iter().filter(|index| !index.has_words());
-        used.chain(ready).copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+    /// Whether the condition of `index` holds for every match of `terms`.
+    pub fn covers(&self, index: &IndexInfo, terms: &Terms<'_>) -> bool {
+        terms.is_within(index, &|path| self.case(path)) && !index.bounds_stored_ids()
     }
 
-    pub fn ignores_case(&self, used: &[&'a IndexInfo], path: &str) -> bool {
-        self.field(used, path).is_some_and(|field| field.ignore_case)
+    /// How the search compares the strings of a field, whatever its plan.
+    pub fn case(&self, path: &str) -> Case {
+        self.map.case_of(self.collection.id, path).filter(|_| !self.search.is_definition).unwrap_or_default()
+    }
+
+    /// How the search compares a field of an index once that is ready.
+    pub fn case_in(&self, field: &wire::IndexField) -> Case {
+        let decided = self.map.case_of(self.collection.id, &field.path);
+        decided.filter(|_| field.kind() == FieldKind::String).unwrap_or(field.case())
+    }
+
+    /// Whether the filter or an index says that the field is a time.
+    pub fn is_time(&self, path: &str) -> bool {
+        self.usable.iter().any(|index| index.says_time(path))
+            || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path))
+    }
+
+    /// Whether `index` compares a field of the order otherwise than the search does.
+    pub fn is_misordered_by(&self, index: &IndexInfo) -> bool {
+        let is_ordered =
+            |field: &&wire::IndexField| self.search.order.iter().any(|key| key.path == field.path);
+        index.fields.iter().filter(is_ordered).any(|field| {
+            field.kind() == FieldKind::String
+                && (self.case_in(field) != field.case() || self.is_time(&field.path))
+        })
     }
 
     pub fn sort_key(&self, path: &str) -> wire::SortKey {
-        let as_time = self.usable.iter().any(|index| index.says_time(path))
-            || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path));
+        let (as_time, case) = (self.is_time(path), self.case(path));
+        let is_id = path == "id" && !as_time;
         wire::SortKey {
             path: path.to_owned(),
             descending: false,
-            ignore_case: self.ignores_case(&[], path),
+            ignore_case: case != Case::Exact,
+            folds_unicode: case == Case::Unicode,
             as_time,
-            by_id: path == "id" && !as_time && self.orders_by_id(),
+            by_id: is_id && self.orders_by_id(),
+            id_as_text: is_id && self.orders_ids_as_text(),
             by_match: false,
         }
     }
@@ -118,25 +131,8 @@ impl<'a> Scope<'a> {
             self.usable.iter().copied().filter(|index| index.partition_scope == self.partition.is_some());
         let ids = self.id_order();
         let indexes = indexes.filter(|index| self.agrees_on_ids(index, ids));
-        let fits = indexes.filter_map(|index| Fit::with_id_order(index, terms, ids));
-        let mut fits: Vec<_> = fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect();
-        // An inference must not change the case in which another index has served the query so far.
-        let is_stated = |index: &IndexInfo| index.is_complete_for(self.search.filter.as_ref());
-        let overrules = |one: &IndexInfo, other: &IndexInfo| {
-            let differs = |own: &wire::IndexField| {
-                other
-                    .fields
-                    .iter()
-                    .any(|theirs| theirs.path == own.path && theirs.ignore_case != own.ignore_case)
-            };
-            one.fields.iter().any(differs)
-                && one.state() == IndexState::Ready
-                && is_stated(one)
-                && !is_stated(other)
-        };
-        let fitting: Vec<_> = fits.iter().map(|fit| fit.index).collect();
-        fits.retain(|fit| !fitting.iter().any(|other| overrules(other, fit.index)));
-        fits
+        let fits = indexes.filter_map(|index| Fit::comparing(index, terms, ids, |field| self.case_in(field)));
+        fits.filter(|fit| self.covers(fit.index, terms)).collect()
     }
 
     /// How the word indexes that can serve `terms` do so. They may not be ready.
@@ -147,7 +143,7 @@ impl<'a> Scope<'a> {
             .copied()
             .filter(|index| index.partition_scope == self.partition.is_some());
         let fits = indexes.filter_map(|index| Fit::of_words(index, terms));
-        fits.filter(|fit| terms.is_within(fit.index, &self.folded)).collect()
+        fits.filter(|fit| self.covers(fit.index, terms)).collect()
     }
 
     /// A ready index in which the filter leaves one value for each field. Rows with equal values are in key order.
@@ -168,12 +164,10 @@ impl<'a> Scope<'a> {
         if self.search.partitions.is_some() {
             return self.search.partitions.clone();
         }
-        let ready = self.usable.iter().filter(|index| index.state() == IndexState::Ready);
-        let mut fields = ready.flat_map(|index| &index.fields);
         if self.collection.sort_key
             || self.partition.is_some()
             || self.search.exact
-            || fields.any(|field| field.path == "id" && field.ignore_case)
+            || self.case("id") != Case::Exact
         {
             return None;
         }
@@ -204,15 +198,15 @@ impl<'a> Scope<'a> {
         let whole = Access::Scan { reverse: false };
         if self.search.reads_by_key() {
             let ids = self.ids(&Terms::new(self.search.filter.as_ref(), &[]));
-            return Some(self.selection(ids.map_or(whole, Access::Ids), &[]));
+            return Some(self.selection(ids.map_or(whole, Access::Ids)));
         }
-        self.narrowed().or_else(|| self.partition.map(|_| self.selection(whole, &[])))
+        self.narrowed().or_else(|| self.partition.map(|_| self.selection(whole)))
     }
 
     /// Like [`Self::unordered`], if that need not read all documents of the collection or the partition.
     pub fn narrowed(&self) -> Option<Selection> {
         let terms = Terms::new(self.search.filter.as_ref(), &[]);
-        let narrowed = self.narrowest(&terms).map(|access| self.selection(access, &[]));
+        let narrowed = self.narrowest(&terms).map(|access| self.selection(access));
         narrowed.or_else(|| (0..terms.nodes.len()).find_map(|place| self.union(&terms, place)))
     }
 
@@ -220,21 +214,15 @@ impl<'a> Scope<'a> {
     fn union(&self, terms: &Terms<'_>, place: usize) -> Option<Selection> {
         let accesses = terms.in_branches(place)?.into_iter().map(|branch| self.narrowest(&branch));
         let accesses: Vec<_> = accesses.collect::<Option<_>>()?;
-        let used: Vec<_> =
-            accesses.iter().filter_map(Access::index).filter(|index| !index.has_words()).collect();
-        // All branches must test the same filter, and each index must have all the matches of its branch.
-        let mut fields = used.iter().flat_map(|index| &index.fields);
-        if fields.any(|field| field.ignore_case != self.ignores_case(&used, &field.path)) {
-            return None;
-        }
-        let mut union = self.plain_selection(Access::Scan { reverse: false }, &used);
+        let mut union = self.plain_selection(Access::Scan { reverse: false });
         // The rows of a rebuilt index also lead to the whole words that the old tokenizer finds.
         let tokenizer = self.tokenizer(accesses.iter().filter_map(Access::index));
         for (number, access) in (0..).zip(accesses) {
-            let mut branch = self.plain_selection(access, &used);
+            let mut branch = self.plain_selection(access);
             branch.select.set_tokenizer(tokenizer);
             branch.select.filter.clone_from(&union.select.filter);
             branch.select.ignore_case.clone_from(&union.select.ignore_case);
+            branch.select.folds_unicode.clone_from(&union.select.folds_unicode);
             branch.select.branch = Some(wire::Branch { term: u32::try_from(place).ok()?, number });
             union.branches.push(branch);
         }
@@ -247,16 +235,16 @@ impl<'a> Scope<'a> {
         of_indexes.min().unwrap_or(Tokenizer::of_format(self.map.wire().format))
     }
 
-    /// The selection that reads by `access`. `used` has further indexes that decide on case.
-    pub fn selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
-        let mut selection = self.plain_selection(access, used);
+    /// The selection that reads by `access`.
+    pub fn selection(&self, access: Access<'a>) -> Selection {
+        let mut selection = self.plain_selection(access);
         if selection.index.is_none() {
             self.add_shortcut(&mut selection);
         }
         selection
     }
 
-    fn plain_selection(&self, access: Access<'a>, used: &[&'a IndexInfo]) -> Selection {
+    fn plain_selection(&self, access: Access<'a>) -> Selection {
         let Search { request, filter, .. } = self.search;
         let index = access.index();
         let (fit, ids, reverse) = match access {
@@ -274,10 +262,11 @@ impl<'a> Scope<'a> {
             self.search.narrow_to_range(&mut scan);
         }
         if let Some(filter) = filter.as_ref().filter(|_| !fit.as_ref().is_some_and(|fit| fit.is_precise)) {
-            let used: Vec<_> = index.into_iter().chain(used.iter().copied()).collect();
             let paths = filter.fields.iter().map(|field| field.path.clone());
             select.filter = request.filter.clone().unwrap_or_default();
-            select.ignore_case = paths.filter(|path| self.ignores_case(&used, path)).collect();
+            select.ignore_case = paths.filter(|path| self.case(path) != Case::Exact).collect();
+            let folded = select.ignore_case.iter().filter(|path| self.case(path) == Case::Unicode);
+            select.folds_unicode = folded.cloned().collect();
         }
         let mut words = None;
         if let Some(fit) = fit {
@@ -355,7 +344,10 @@ impl<'a> Scope<'a> {
         }
         let sort = wire::Sort { keys, ..Default::default() };
         let texts = [self.search.request.filter.as_deref(), self.partition].map(Option::unwrap_or_default);
-        let mut seed = xxh3_64_with_seed(&sort.encode_to_vec(), self.collection.id.into());
+        // The filter implies `id_as_text`. Without it, the tokens also work on a router of release 0.7.
+        let mut hashed = sort.clone();
+        hashed.keys.iter_mut().for_each(|key| key.id_as_text = false);
+        let mut seed = xxh3_64_with_seed(&hashed.encode_to_vec(), self.collection.id.into());
         if self.search.has_range() {
             seed = xxh3_64_with_seed(&selection.scan.encode_to_vec(), seed);
         }

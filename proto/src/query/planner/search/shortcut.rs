@@ -9,7 +9,7 @@ use super::scope::Scope;
 use super::terms::{Relation, Terms};
 use crate::limits::SHORTCUT_KEYS_MAX;
 use crate::query::value::Value;
-use crate::query::{reference, row, words};
+use crate::query::{Case, reference, row, words};
 use crate::wire::{IndexInfo, IndexState, Shortcut};
 
 impl<'a> Scope<'a> {
@@ -53,7 +53,7 @@ impl<'a> Scope<'a> {
         suits: fn(&IndexInfo) -> bool,
     ) -> Option<(&'a IndexInfo, Shortcut)> {
         let ready = self.word_indexes.iter().copied().filter(|index| index.state() == IndexState::Ready);
-        let usable = ready.filter(|index| suits(index) && terms.is_within(index, &self.folded));
+        let usable = ready.filter(|index| suits(index) && self.covers(index, terms));
         let fit = usable
             .filter_map(|index| Fit::of_words(index, terms))
             .min_by_key(|fit| !fit.index.partition_scope)?;
@@ -75,7 +75,7 @@ impl<'a> Scope<'a> {
             if info.enforced().is_none()
                 || info.state() != IndexState::Ready
                 || matches!(path, "id" | "sort")
-                || self.ignores_case(&[], path)
+                || self.case(path) != Case::Exact
             {
                 continue;
             }

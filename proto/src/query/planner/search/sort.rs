@@ -27,10 +27,13 @@ impl wire::SortKey {
         let json = if let Found::Value(json) = found { json } else { "" };
         let value = document.value_from(&self.path, || found);
         match value.or_else(|| Decimal::parse_to_compare(json).map(Value::Number)) {
-            _ if self.by_id => encode_id(document.id, self.ignore_case, out),
+            _ if self.by_id => encode_id(document.id, self.case(), out),
+            Some(Value::Number(_)) if self.id_as_text => {
+                Value::Text(document.id.into()).encode(self.case(), out)
+            }
             Some(value) => {
                 let instant = self.as_time.then(|| value.clone().indexed_as(wire::FieldKind::Timestamp));
-                instant.flatten().unwrap_or(value).encode(self.ignore_case, out);
+                instant.flatten().unwrap_or(value).encode(self.case(), out);
             }
             // These tags follow those of values. The first is for a string with an unpaired surrogate.
             None if json.starts_with('"') => out.push(6),

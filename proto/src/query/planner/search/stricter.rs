@@ -1,15 +1,18 @@
 //! Whether a write's `if` can stand in for a filter. An `if` knows no indexes, so it compares text as it is written.
 
 use super::scope::Scope;
-use crate::query::Expression;
+use crate::format::Feature;
 use crate::query::expression::Test;
 use crate::query::filter::Operator;
+use crate::query::{Case, Expression};
 use crate::wire::{FieldKind, IdOrder};
 
 /// Whether the filter may leave out a document for which the same text holds as an `if`.
 pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
     let Ok(filter) = Expression::parse(text) else { return true };
-    if scope.id_order() != IdOrder::Stored {
+    // Below data format 8, an `if` compares such a bound as the document stores its id.
+    let is_stored = filter.quoted_number().is_some() && !scope.map.has(Feature::TextBounds);
+    if is_stored || scope.id_order() == IdOrder::Numeric {
         return true;
     }
     let tests = filter.signed_tests();
@@ -17,8 +20,8 @@ pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
         let path = filter.fields.get(field).map(|field| &field.path);
         let mut declared =
             scope.usable.iter().flat_map(|index| &index.fields).filter(|own| Some(&own.path) == path);
-        declared.any(|own| own.ignore_case || own.kind() == FieldKind::Timestamp)
-            || path.is_some_and(|path| filter.says_time(path))
+        declared.any(|own| own.kind() == FieldKind::Timestamp)
+            || path.is_some_and(|path| filter.says_time(path) || scope.case(path) != Case::Exact)
     };
     tests.iter().any(|&(field, test, is_negated)| {
         let reads_text =

@@ -6,7 +6,7 @@ use crate::query::filter::Operator;
 use crate::query::like::Pattern;
 use crate::query::value::Value;
 use crate::query::words::Query;
-use crate::query::{Expression, Invalid};
+use crate::query::{Case, Expression, Invalid};
 use crate::wire::{self, FieldKind};
 
 /// One field of an order.
@@ -107,8 +107,9 @@ impl<'a> Terms<'a> {
         }
     }
 
-    /// The terms as `index` can use them, without those that its condition settles.
-    pub fn for_index(&self, index: &wire::IndexInfo) -> Self {
+    /// The terms as `index` can use them, without those that its condition settles. `case_in` says how the query compares
+    /// a field of the index.
+    pub fn for_index(&self, index: &wire::IndexInfo, case_in: impl Fn(&wire::IndexField) -> Case) -> Self {
         let field = |path: &str| index.fields.iter().find(|field| field.path == path);
         let mut nodes = self.nodes.clone();
         if let Some(filter) = self.filter.filter(|_| !index.condition.is_empty())
@@ -120,13 +121,22 @@ impl<'a> Terms<'a> {
                     || !condition.implies(&Expression { root: node.clone(), fields: filter.fields.clone() })
             });
         }
-        Self::of(self.filter, nodes, self.keys, |term| {
-            field(term.path).map_or(!term.is_time, |field| term.is_served_by(field))
-        })
+        let mut terms = Self::of(self.filter, nodes, self.keys, |term| {
+            let serves = |field: &wire::IndexField| {
+                term.is_served_by(field) && term.is_found_by(field, case_in(field))
+            };
+            field(term.path).map_or(!term.is_time, serves)
+        });
+        // Such rows also lead to other spellings.
+        let is_loose = |field: &wire::IndexField| {
+            case_in(field) != field.case() && self.on(&field.path).next().is_some()
+        };
+        terms.has_others |= index.fields.iter().any(is_loose);
+        terms
     }
 
-    /// Whether the condition of `index` holds for every match. It heeds case, also where the filter has a `folded` field.
-    pub fn is_within(&self, index: &wire::IndexInfo, folded: &[String]) -> bool {
+    /// Whether the condition of `index` holds for every match. It heeds case, also in a field where the filter does not.
+    pub fn is_within(&self, index: &wire::IndexInfo, case_of: &dyn Fn(&str) -> Case) -> bool {
         if index.condition.is_empty() {
             return true;
         }
@@ -137,9 +147,9 @@ impl<'a> Terms<'a> {
         // `for_index` would leave out such a term, although the query means something else by it.
         let seems_settled = |node: &&Node| {
             let term = part((*node).clone());
-            condition.implies(&term) && !condition.implies(&term.ignoring_case(folded))
+            condition.implies(&term) && !condition.implies(&term.ignoring_case(case_of))
         };
-        let all = part(Node::All(self.nodes.iter().copied().cloned().collect())).ignoring_case(folded);
+        let all = part(Node::All(self.nodes.iter().copied().cloned().collect())).ignoring_case(case_of);
         all.implies(&condition) || (all.entails(&condition) && !self.nodes.iter().any(seems_settled))
     }
 
@@ -153,13 +163,6 @@ impl<'a> Terms<'a> {
 
     pub fn says_time(&self, path: &str) -> bool {
         self.filter.is_some_and(|filter| filter.says_time(path))
-    }
-
-    /// Whether `index` orders a field as text that the filter says is a time.
-    pub fn is_misordered_by(&self, index: &wire::IndexInfo) -> bool {
-        self.order
-            .iter()
-            .any(|key| index.has_field(&key.path, FieldKind::String) && self.says_time(&key.path))
     }
 
     /// The terms of each branch, if there is an `OR` in this place.
@@ -261,7 +264,7 @@ impl<'a> Term<'a> {
             Test::In(values) => Some(term(Relation::OneOf, values.iter().collect())),
             Test::Has(value) => Some(term(Relation::Has, vec![value])),
             Test::Time(test) => Some(Self { is_time: true, ..Self::of_test(path, test)? }),
-            Test::Like(pattern) if pattern.prefixes(true).is_some() => {
+            Test::Like(pattern) if pattern.prefixes(Case::Ascii).is_some() => {
                 Some(Self { pattern: Some(&**pattern), ..term(Relation::Prefix, Vec::new()) })
             }
             Test::Like(_) | Test::Is(_) => None,
@@ -278,7 +281,7 @@ impl<'a> Term<'a> {
 
     /// The least and the greatest text that the row of a match can start with in `field`.
     pub fn prefixes(&self, field: &wire::IndexField) -> Option<[String; 2]> {
-        self.pattern?.prefixes(field.ignore_case)
+        self.pattern?.prefixes(field.case())
     }
 
     /// The types of its values other than null.
@@ -295,6 +298,16 @@ impl<'a> Term<'a> {
             _ => return false,
         };
         self.kinds().contains(&other)
+    }
+
+    /// Whether the rows of `field` lead to all matches, if the query compares that field in this case.
+    fn is_found_by(&self, field: &wire::IndexField, case: Case) -> bool {
+        case == field.case()
+            || match self.relation {
+                Relation::OneOf | Relation::Has => case < field.case() || self.kinds().is_empty(),
+                Relation::Range(_) => false,
+                Relation::Prefix => self.is_ilike() && case.max(field.case()) != Case::Unicode,
+            }
     }
 
     /// Whether the rows of `field` say what it asks. Those of times say nothing about spelling, nor others about time.

@@ -135,7 +135,8 @@ fn a_partial_index_serves_the_filters_that_imply_its_condition() {
         (r#"at > "2025-03-01""#, "refused"),
         // The filter leaves out "Root", whom the index has.
         (r#"m = 1 AND email != "root" AND email != """#, "refused"),
-        (r#"nick = "A""#, "i7"),
+        (r#"nick = "A""#, "i6"),
+        (r#"nick IN ("A", "")"#, "refused"),
     ] {
         assert_eq!(described(&map, filter, ""), expected, "{filter}");
     }
@@ -159,10 +160,10 @@ fn a_field_compares_as_a_time_where_the_filter_or_an_index_says_so() {
         (r#"x > TIMESTAMP "2026-03-01" AND x < "2026-03-02" AND x > "2026""#, "x", 2, true),
         (r#"x IS TIMESTAMP AND x < "2026-03-02""#, "x", 2, true),
         (r#"x < "2026-03-02""#, "x", 0, false),
-        (r#"both > "2026-03-01""#, "both", 0, true),
+        (r#"both > "2026-03-01""#, "both", 1, true),
         (r#"due > "2026-03-01""#, "due", 0, false),
         (r#"due > "2026-03-01" AND open = true"#, "due", 1, true),
-        (r#"n = 1 AND at > "2026-01-01""#, "n", 0, false),
+        (r#"n = 1 AND at > "2026-01-01""#, "n", 1, false),
         (r#"sort = "2026-03-01" AND sort > TIMESTAMP "2026-01-01""#, "n", 1, false),
     ] {
         let Selection { select, sort, .. } = posted(&map, filter, order_by, true).unwrap();
@@ -170,7 +171,7 @@ fn a_field_compares_as_a_time_where_the_filter_or_an_index_says_so() {
         assert_eq!(found, (times, as_time), "{}", select.filter);
     }
     for (filter, order_by, expected) in [
-        (r#"both > "2026-03-01""#, "both", "i1"),
+        (r#"both > "2026-03-01""#, "both", "i2"),
         (r#"both > TIMESTAMP "2026-03-01""#, "both", "i2"),
         ("", "both", "i2"),
         ("text != null", "text", "i4"),
@@ -366,13 +367,13 @@ fn branches_take_turns_and_start_again_if_the_plan_changes() {
 }
 
 #[test]
-fn a_scan_compares_and_sorts_as_the_complete_indexes_do() {
+fn a_scan_compares_and_sorts_as_the_indexes_do() {
     let filter = r#"name != "secret" AND email != "secret" AND x = "secret""#;
     let selection = posted(&varied(), filter, "at, name desc, email", true).unwrap();
-    assert_eq!(selection.select.ignore_case, ["name"]);
+    assert_eq!(selection.select.ignore_case, ["name", "email"]);
     let keys = selection.sort.iter().flat_map(|sort| &sort.keys);
     let keys: Vec<_> = keys.map(|key| (key.as_time, key.ignore_case)).collect();
-    assert_eq!(keys, [(true, false), (false, true), (false, false)]);
+    assert_eq!(keys, [(true, false), (false, true), (false, true)]);
     let advice = selection.advice.unwrap();
     assert!(advice.contains("(x, at, name, email)") && !advice.contains("secret"), "{advice}");
 }
@@ -392,7 +393,8 @@ fn a_prefix_is_a_range_in_either_direction() {
 #[test]
 fn ilike_uses_an_index_whatever_its_first_letter() {
     let field = IndexField::string("e").ignore_case();
-    for map in [map_of(&[(field.clone(), "")]), map_of(&[(field.descending(), "")])] {
+    let of_ascii = current([IndexDefinition::new([field.clone()]).restored().into()]);
+    for map in [of_ascii, map_of(&[(field.clone(), "")]), map_of(&[(field.descending(), "")])] {
         for (pattern, matches) in
             [("sam@x", ["Sam@X", "ſam@x"]), ("kim%", ["KIM", "\u{212a}imi"]), ("é%", ["Émile", "é"])]
         {
@@ -628,13 +630,14 @@ fn a_partial_index_that_bounds_ids_serves_no_paging_by_id() {
     let definition = IndexDefinition::new([IndexField::number("n")]).only_where(r#"id > "9""#);
     let filter = r#"n = 1 AND id > "9""#;
     let document = row::Source { id: "10", sort: None, flags: crate::document::DOCUMENT_ADD_ID, body: b"{}" };
-    for defined_in in [format::V5, format::V6] {
+    for defined_in in [format::V5, format::V6, format::V8] {
         let index = wire::IndexInfo::defined(definition.clone(), defined_in);
         assert!(!index.covers(document));
         let map = current([index]);
-        assert!(posted(&map, filter, "", false).is_ok());
-        // Paging would also find "10". An older index keeps the ids as text instead.
-        assert_eq!(posted(&map, filter, "id", false).is_ok(), defined_in == format::V5);
+        // An older index lacks the id 95 if that is stored as a number, and the bound is "100".
+        assert_eq!(posted(&map, filter, "", false).is_ok(), defined_in == format::V8);
+        // Paging would also find "10".
+        assert!(posted(&map, filter, "id", false).is_err());
     }
 }
 
@@ -657,11 +660,11 @@ fn bounds_follow_the_order_of_ids_unless_one_at_its_far_end_keeps_both_as_stored
         let order = selection.sort.unwrap().keys.pop().unwrap().by_id;
         assert_eq!([bounds, order], [is_numeric; 2], "{filter} by {order_by}");
     }
-    assert_eq!(posted(&map, r#"id > "9""#, "", true).unwrap().select.id_order(), wire::IdOrder::Stored);
+    assert_eq!(posted(&map, r#"id > "9""#, "", true).unwrap().select.id_order(), wire::IdOrder::Text);
     let (filter, order_by) = (Some(r#"id >= "2027""#.to_owned()), Some("id".to_owned()));
     let deletion = QueryRequest { filter, order_by, scan: Some(true), deletes: true, ..Default::default() };
     let selection = Search::new(deletion).unwrap().plan(&map, &wire::CollectionInfo::default(), None);
-    assert_eq!(selection.unwrap().select.id_order(), wire::IdOrder::Stored);
+    assert_eq!(selection.unwrap().select.id_order(), wire::IdOrder::Text);
 }
 
 #[test]

@@ -2,9 +2,8 @@
 //!
 //! It writes `TIMESTAMP` into the filter's text, so nodes of every release that knows times read it alike.
 //!
-//! A string still compares as text if it is not a time, or if a `string` index on the field could serve the
-//! comparison. A write's `if`, a partial index's `where` and a rule are never rewritten, so they need
-//! `TIMESTAMP`.
+//! A string that is not a time still compares as text. A write's `if`, a partial index's `where` and a rule are never
+//! rewritten, so they need `TIMESTAMP`.
 
 use super::Search;
 use super::scope::Scope;
@@ -18,22 +17,8 @@ impl IndexInfo {
     }
 
     /// Until an index is ready, documents may have other values there.
-    pub(super) fn says_time(&self, path: &str) -> bool {
+    pub(crate) fn says_time(&self, path: &str) -> bool {
         self.state() == IndexState::Ready && self.has_field(path, FieldKind::Timestamp)
-    }
-
-    /// Whether it may serve `filter` only while that compares the field as text. No plan is asked, so that results do
-    /// not depend on one.
-    fn needs_text(&self, filter: &Expression, path: &str) -> bool {
-        let is_tested = |field: &&wire::IndexField| filter.fields.iter().any(|own| own.path == field.path);
-        let mut reached = self.fields.iter().take_while(is_tested);
-        let is_in_condition = || {
-            let condition = Expression::parse(&self.condition);
-            condition.is_ok_and(|own| own.times_as_text().contains(&path) && filter.implies(&own))
-        };
-        self.state() == IndexState::Ready
-            && (reached.any(|field| field.path == path && field.kind() == FieldKind::String)
-                || is_in_condition())
     }
 }
 
@@ -58,9 +43,6 @@ impl Search {
         if paths.is_empty() {
             return Ok(None);
         }
-        let scope = Scope::new(self, map, collection, partition);
-        let serving = scope.usable.iter().filter(|index| index.partition_scope == partition.is_some());
-        paths.retain(|path| !serving.clone().any(|index| index.needs_text(filter, path)));
         // A partial index speaks only for the documents that it has, and its own condition may compare times.
         let tried = self.with_filter(Expression::with_timestamps(text, &paths))?;
         let usable = Scope::new(&tried, map, collection, partition).usable;

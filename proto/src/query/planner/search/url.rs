@@ -188,6 +188,10 @@ impl Url<'_> {
         let mut search = Search { exact: true, ..self.search(self.filter.to_owned(), None).ok()? };
         for Comparison { field, operand, .. } in Criteria::parse("", "", self.equal).ok()?.comparisons {
             let kind = self.indexed(&field).next().map(wire::IndexField::kind).unwrap_or_default();
+            // The planner decides whether such a field is a time, and reads only a filter's text for that.
+            if self.indexed(&field).any(|other| other.kind() != kind) {
+                return None;
+            }
             let test = Test::Compare(Operator::Equal, operand.as_kind(kind)?.into_owned());
             let test = if kind == FieldKind::Timestamp { Test::Time(Box::new(test)) } else { test };
             search.filter = Some(Expression::and(search.filter.take(), &field, test.clone()));

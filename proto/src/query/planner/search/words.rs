@@ -37,7 +37,7 @@ impl Search {
         let named = (scope.partition.is_none()
             && matches!(continued, None | Some(BY_KEY | SORTED))
             && terms.on("id").next().is_some())
-        .then(|| scope.selection(Access::Scan { reverse: false }, &[]))
+        .then(|| scope.selection(Access::Scan { reverse: false }))
         .filter(Selection::is_narrowed);
         let unsorted = if named.is_some() { BY_KEY } else { fit.index.first_id() };
         let own = if is_sorted { SORTED } else { unsorted };
@@ -47,7 +47,7 @@ impl Search {
         {
             return None;
         }
-        let in_index = scope.selection(Access::Index(Box::new(fit)), &[]);
+        let in_index = scope.selection(Access::Index(Box::new(fit)));
         // A shortcut reads whole partitions for a prefix of many words, and those may have more rows than the prefix.
         let (found, spare) = match named {
             Some(named) => (named, Some(in_index)),
@@ -57,10 +57,10 @@ impl Search {
         // A common word may have too many rows, whereas the other plan still works. Only a first page can change plans.
         let fallback = match key_order {
             _ if continued.is_some() => None,
-            Some(KeyOrder { reverse }) => Some(scope.selection(Access::Scan { reverse }, &[])),
+            Some(KeyOrder { reverse }) => Some(scope.selection(Access::Scan { reverse })),
             None if is_sorted => {
                 let ordered = other.filter(|fit| fit.index.state() == IndexState::Ready).cloned();
-                let ordered = ordered.map(|fit| scope.selection(Access::Index(Box::new(fit)), &[]));
+                let ordered = ordered.map(|fit| scope.selection(Access::Index(Box::new(fit))));
                 ordered.or_else(|| spare.map(|spare| scope.sorted(spare)))
             }
             None => (found.skip > 0 || found.total_size).then(|| scope.sorted(found.clone())),

@@ -65,16 +65,14 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_slow(&plan.selection)));
             }
         }
-        let doubt = match Box::pin(self.review_own_ids(&plan.selection, groups.count() > 0)).await {
-            Ok(doubt) => doubt,
-            Err(problem) => return Ok(Err(problem)),
-        };
+        if let Some(problem) = self.refuse_own_ids(&plan.selection).await? {
+            return Ok(Err(problem));
+        }
         let mut warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
         let wire::AggregateGroups { mut groups, widest, .. } = groups.take();
-        warnings.extend(doubt);
         for invalid in plan.numbers_as_text(&groups) {
             if plan.selection.is_strict {
                 return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));

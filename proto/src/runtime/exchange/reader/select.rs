@@ -4,6 +4,7 @@
 //! merges its shards' rows itself. Those that it leaves out are asked separately.
 
 mod global;
+mod own_ids;
 mod paths;
 mod unique;
 
@@ -217,10 +218,13 @@ impl<C: ReadContext> Reader<'_, C> {
         page_size: u32,
         is_first: bool,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
-        let (found, doubt) = match &mut plan {
-            UrlPlan::Range(plan) if plan.is_empty() => (Found::default(), None),
-            UrlPlan::Range(plan) => (self.page_of_range(plan, page_size).await?, None),
+        let found = match &mut plan {
+            UrlPlan::Range(plan) if plan.is_empty() => Found::default(),
+            UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await?,
             UrlPlan::Selection(selection) => {
+                if let Some(problem) = self.refuse_own_ids(selection).await? {
+                    return Ok(Err(problem));
+                }
                 selection.page_size = page_size;
                 self.page_of_selection(selection).await?
             }
@@ -234,20 +238,14 @@ impl<C: ReadContext> Reader<'_, C> {
         };
         let has_matches = !found.documents.is_empty();
         let reviewed = if is_first { self.review_url(&plan, has_matches).await? } else { Ok(Vec::new()) };
-        Ok(reviewed.map(|mut warnings| {
-            warnings.extend(doubt);
-            Selected { found, warnings, ..Selected::default() }
-        }))
+        Ok(reviewed.map(|warnings| Selected { found, warnings, ..Selected::default() }))
     }
 
-    /// A page of a [`UrlPlan::Selection`], and the warning if its filter may also match outside its partition.
-    async fn page_of_selection(
-        &mut self,
-        selection: &mut Selection,
-    ) -> Result<(Found, Option<String>), ForwardError> {
+    /// A page of a [`UrlPlan::Selection`].
+    async fn page_of_selection(&mut self, selection: &mut Selection) -> Result<Found, ForwardError> {
         if let Some(sort) = &selection.sort {
             let sorted = Box::pin(self.sorted(selection, sort)).await?;
-            return Ok((sorted.map_err(|problem| invalid(&problem))?.found, None));
+            return Ok(sorted.map_err(|problem| invalid(&problem))?.found);
         }
         let mut run = Run::new(selection);
         let found = self.page_after(&mut run, selection.after.clone()).await?;
@@ -256,8 +254,7 @@ impl<C: ReadContext> Reader<'_, C> {
             // No index vouches for the filter's fields, so the warnings need what the documents have shown.
             selection.select.checks = checks;
         }
-        let doubt = self.check_own_ids(selection, !found.documents.is_empty()).await?;
-        Ok((found, doubt))
+        Ok(found)
     }
 
     /// Counts the matches of a query that was given as URL parameters, or refuses a mistake in it. Only the deadline
@@ -270,35 +267,28 @@ impl<C: ReadContext> Reader<'_, C> {
         collection: u32,
         plan: Option<&UrlPlan>,
     ) -> Result<Result<CountReply, FullProblem>, ForwardError> {
-        let mut doubt = None;
         let count = match plan {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
             Some(UrlPlan::Selection(selection) | UrlPlan::Query(selection)) => {
+                if let Some(problem) = self.refuse_own_ids(selection).await? {
+                    return Ok(Err(problem));
+                }
                 let Some(ranges) = selection.ranges() else {
                     let (count, checks) = Box::pin(self.count_documents(selection)).await?;
-                    let doubt = self.check_own_ids(selection, count > 0).await?;
                     let reviewed = self.review(selection, &checks, count > 0).await?;
-                    return Ok(reviewed.map(|mut warnings| {
-                        warnings.extend(doubt);
-                        CountReply { count, warnings }
-                    }));
+                    return Ok(reviewed.map(|warnings| CountReply { count, warnings }));
                 };
                 self.check_nodes(Feature::Queries.format())?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
-                let total = self.sum(self.shards(selection.partition.as_deref())?, scan).await?;
-                doubt = self.check_own_ids(selection, total > 0).await?;
-                Ok(total)
+                self.sum(self.shards(selection.partition.as_deref())?, scan).await
             }
         };
         let count = count?;
         let reviewed =
             if let Some(plan) = plan { self.review_url(plan, count > 0).await? } else { Ok(Vec::new()) };
-        Ok(reviewed.map(|mut warnings| {
-            warnings.extend(doubt);
-            CountReply { count, warnings }
-        }))
+        Ok(reviewed.map(|warnings| CountReply { count, warnings }))
     }
 
     /// Counts matches that the nodes must test one by one. Also returns what those documents show about the paths.
@@ -334,6 +324,9 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
     ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+        if let Some(problem) = self.refuse_own_ids(selection).await? {
+            return Ok(Err(problem));
+        }
         if let Some((omission, sorted)) = selection.omission.as_ref().zip(selection.sorted_instead.as_deref())
             && Box::pin(self.may_omit(selection, omission)).await?
         {
@@ -346,12 +339,6 @@ impl<C: ReadContext> Reader<'_, C> {
             && result.as_ref().is_err_and(is_too_costly)
         {
             result = Box::pin(self.select_as_planned(sorted)).await?;
-        }
-        if let Ok(selected) = &mut result {
-            match Box::pin(self.review_own_ids(selection, !selected.found.documents.is_empty())).await {
-                Ok(warning) => selected.warnings.extend(warning),
-                Err(problem) => return Ok(Err(problem)),
-            }
         }
         Ok(result)
     }
@@ -618,7 +605,7 @@ impl<C: ReadContext> Reader<'_, C> {
 }
 
 /// Reports `problem` from a read that can fail only with a [`ForwardError`].
-pub(super) fn invalid(problem: &FullProblem) -> ForwardError {
+fn invalid(problem: &FullProblem) -> ForwardError {
     failure(ShardId(0), Why::Invalid, &problem.detail)
 }
 

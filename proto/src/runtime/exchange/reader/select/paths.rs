@@ -136,7 +136,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let may_guess = checks.iter().any(PathCheck::is_suspect)
             || !selection.doubts.is_empty()
             || !selection.joins.is_empty()
-            || !selection.quoted_numbers.is_empty()
+            || selection.quoted_number.is_some()
             || !selection.text_times.is_empty();
         let is_first = query.is_first();
         if may_guess && (is_first || query.is_guarded()) {
@@ -226,29 +226,16 @@ impl<C: ReadContext> Reader<'_, C> {
         Box::pin(timeout(wait, search)).await.ok().flatten()
     }
 
-    /// Warns if a bound compares some ids as numbers and others as text, with different results.
-    async fn doubt_id_types(&mut self, selection: &Selection) -> Option<Invalid> {
-        let sample = self.sample_ids(selection).await?;
-        if !sample.iter().any(IdBound::compares_number) {
-            return None;
-        }
-        for bound in selection.quoted_numbers.iter().take(SEARCHES_MAX) {
-            let text = &bound.text;
-            let differs = format!(
-                r#"id IS STRING AND (id < "{text}" AND id > {text} OR id > "{text}" AND id < {text})"#
-            );
-            // A query that an index has served must not cost a scan.
-            if sample.iter().any(|document| bound.depends_on_type(document))
-                || (selection.scans() && self.exists(selection, &differs).await.ok()? == Some(true))
-            {
-                let detail = format!(
-                    "the bound {text:?} compares numbers in the documents that store \"id\" as a number, but text in \
-                     the others; write {text} without quotes"
-                );
-                return Some(Invalid::new("filter", detail));
-            }
-        }
-        None
+    /// Explains a quoted bound on `id`, if most documents store their ids as numbers.
+    async fn guess_number(&mut self, selection: &Selection, bound: &str) -> Option<Invalid> {
+        let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+        let sample = Box::pin(timeout(wait, self.sample_ids(selection))).await.ok()??;
+        let numbers = sample.iter().filter(|document| IdBound::compares_number(document)).count();
+        let detail = format!(
+            "the documents store \"id\" as a number, but the bound {bound:?} compares text, where \"10\" comes before \
+             \"9\"; write {bound} without quotes"
+        );
+        (2 * numbers > sample.len()).then(|| Invalid::new("filter", detail))
     }
 
     /// The first path that continues past the name of a reference, if documents have its field and none has that name.
@@ -349,7 +336,6 @@ impl<C: ReadContext> Reader<'_, C> {
         guesses: &mut Vec<Invalid>,
     ) -> Result<(), ForwardError> {
         let Reviewed { selection, checks, has_matches, has_more } = query;
-        let is_strict = selection.is_strict && selection.after.is_none();
         let (guards_write, is_thorough) = (refusing && query.is_guarded(), refusing && query.is_thorough());
         let (collection, partition) = (selection.scan.collection, selection.partition.as_deref());
         if refusing != selection.is_lenient {
@@ -430,8 +416,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 }
             }
         }
-        if refusing == is_strict && !selection.quoted_numbers.is_empty() {
-            guesses.extend(Box::pin(self.doubt_id_types(selection)).await);
+        if let Some(bound) = selection.quoted_number.as_deref().filter(|_| refusing != selection.is_lenient) {
+            guesses.extend(Box::pin(self.guess_number(selection, bound)).await);
         }
         Ok(())
     }
@@ -479,7 +465,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     /// The query for one key.
-    fn plan_one(
+    pub(super) fn plan_one(
         &self,
         collection: u32,
         partition: Option<&str>,
