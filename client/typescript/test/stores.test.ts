@@ -155,6 +155,18 @@ test("a request in progress does not bring back a session that was ended", async
   assert.deepEqual(await store.findByUser("ada"), []);
 });
 
+test("a request in progress does not undo a logout, also without `userOf`", async (t) => {
+  const store = new BoroughSessionStore({ client });
+  const app = sessionApp(store).get("/late", async ({ session }, response) => {
+    await promisify(store.destroy.bind(store))("late");
+    response.json((session.views = 7));
+  });
+  const get = await serve(t, app);
+  const cookie = (await get("/view", { "x-id": "late" })).headers.get("set-cookie")?.split(";")[0] ?? "";
+  assert.equal((await get("/late", { cookie })).text, "7");
+  assert.equal(await promisify(store.get.bind(store))("late"), null);
+});
+
 test("a login in progress does not bring back the session that it has saved", async (t) => {
   const store = new BoroughSessionStore({ client, collection: "logins", userOf: ({ user }) => user });
   const app = sessionApp(store).get("/login", async (request, response) => {

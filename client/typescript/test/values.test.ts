@@ -412,6 +412,23 @@ test("an option that a call does not take, and an undefined bound, are refused",
   assert.throws(() => target.op.update("a", { atMost: { n: undefined } }), { field: "atMost.n" });
 });
 
+test("an iteration stops before it remembers too many keys, unless it is in the order of the keys", async () => {
+  // A million documents would take too long to store.
+  const fetch = (_: unknown, { body }: RequestInit = {}) => {
+    const page = Number((JSON.parse(body as string) as { pageToken?: string }).pageToken ?? 0);
+    const items = Array.from({ length: page < 3 ? 340_000 : 0 }, (_, n) => ({ id: `${page}-${n}`, etag: '"1"', document: {} }));
+    return Promise.resolve(Response.json({ items, nextPageToken: page < 3 ? `${page + 1}` : undefined }, { headers: { "borough-node": "1" } }));
+  };
+  const large = new Borough({ url: "http://127.0.0.1:1", fetch, timeoutMs: 120_000 }).collection("docs");
+  const count = async (options: object) => {
+    let total = 0;
+    for await (const { items } of large.query({ where: { a: 1 }, ...options }).pages()) total += items.length;
+    return total;
+  };
+  assert.match((await fails(count({}), "invalid-argument")).message, /use `scan`/);
+  assert.deepEqual([await count({ scan: true }), await count({ orderBy: { id: "desc" } })], [1_020_000, 1_020_000]);
+});
+
 test("an `ifMatch` without a value is refused, unless `ifAbsent` guards the write", async () => {
   const target = offline.collection("docs");
   const calls: ((options: object) => unknown)[] = [
