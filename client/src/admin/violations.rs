@@ -108,7 +108,9 @@ impl<'a> Build<'a> {
             if doubt.since.elapsed() < doubt.patience {
                 return Ok(());
             }
-            Violations { findings: vec![waits], is_partial: false }
+            let unread = "for their keys and values, use a token that may read them";
+            let hint = (doubt.patience == UNREAD_WAIT).then(|| unread.to_owned());
+            Violations { findings: std::iter::once(waits).chain(hint).collect(), is_partial: false }
         } else {
             let found = match &definition {
                 Definition::Index(index) => Box::pin(admin.check_index(self.collection, index)).await,

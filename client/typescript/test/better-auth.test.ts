@@ -125,3 +125,12 @@ test("orphans of earlier releases can be changed, and are removed on request", a
   assert.deepEqual(await ids("post"), ["sound"]);
   assert.deepEqual((await client.collection("auth-note").get("note"))?.data, { id: "note", optional: null, pinned: "gone" });
 });
+
+test("a migration fails while documents repeat a unique value, and names them", async () => {
+  const badges = (unique: boolean): BetterAuthOptions => ({
+    plugins: [{ id: "badges", schema: { badge: { fields: { code: { type: "string", unique } } } } }],
+  });
+  await migrate(badges(false), { client });
+  for (const id of ["one", "two"]) await client.collection("badge").put(id, { code: "same" });
+  await assert.rejects(migrate(badges(true), { client }), /does not hold: .*badge\/(one|two)/);
+});

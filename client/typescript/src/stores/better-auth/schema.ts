@@ -12,6 +12,8 @@ export const OWN_COLLECTION = "borough--own";
 /** Starts the names of the indexes that a migration creates and deletes. */
 const OWN_INDEX = "auth-";
 const POLL_MS = 50;
+/** A build notices repairs only after a while, so it fails once it has listed the same documents for this long. */
+const BLOCKED_MS = 5000;
 
 export interface Index {
   fields: { field: string; type: string }[];
@@ -50,6 +52,13 @@ async function nameOf(index: Index): Promise<string> {
   return `${OWN_INDEX}${fields.slice(0, 48)}-${new DataView(digest).getUint32(0).toString(16)}`;
 }
 
+/** The documents that block a build, or "". The API has only a sentence for them, whose first words never change. */
+async function blockersOf(call: Call, operation: string): Promise<string> {
+  const decode = (reply: { body: string }) => (JSON.parse(reply.body) as { waits?: string }).waits ?? "";
+  const waits = await send(call, { method: "GET", path: `/admin/v1/operations/${operation}`, decode });
+  return /^\d+ documents? needs? repair/.test(waits) ? waits : "";
+}
+
 /** Creates the collection if it is missing, makes these its own indexes, and waits until they are ready. */
 export async function ensure(call: Call, collection: string, indexes: Index[]): Promise<void> {
   const request = (method: string, suffix: string, body?: object, headers?: Record<string, string>) =>
@@ -63,7 +72,7 @@ export async function ensure(call: Call, collection: string, indexes: Index[]): 
   const unless = (code: string) => (error: unknown) => {
     if (!isBoroughError(error, code)) throw error;
   };
-  const list = async () => itemsOf<Index & { name: string; state: string }>(await request("GET", "/indexes"));
+  const list = async () => itemsOf<Index & { name: string; state: string; operation: string }>(await request("GET", "/indexes"));
   await request("PUT", "", {}, { "if-none-match": "*" }).catch(unless("precondition-failed"));
 
   const wanted = new Map(await Promise.all(indexes.map(async (index) => [await nameOf(index), index] as const)));
@@ -77,7 +86,14 @@ export async function ensure(call: Call, collection: string, indexes: Index[]): 
   for (const [name, index] of wanted) {
     if (!present.some((other) => other.name === name)) await request("PUT", `/indexes/${name}`, index);
   }
+  let blocked = { waits: "", since: 0 };
   for (let building; (building = (await list()).find(({ name, state }) => wanted.has(name) && state !== "ready")); ) {
+    const waits = await blockersOf(call, building.operation);
+    if (waits !== blocked.waits) blocked = { waits, since: performance.now() };
+    if (waits && performance.now() - blocked.since > BLOCKED_MS) {
+      const message = `the index ${building.name} of ${collection} does not hold: ${waits}`;
+      throw new BoroughError("conflict", `${call.operation}: ${message}`, { index: building.name });
+    }
     if (call.leftMs < 10 * POLL_MS) {
       const message = `the index ${building.name} of ${collection} is still building; see \`borough cluster status\``;
       throw new BoroughError("timeout", `${call.operation}: ${message}`, { index: building.name });

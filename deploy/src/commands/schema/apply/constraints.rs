@@ -85,7 +85,7 @@ pub async fn wait(admin: &Admin, wanted: &Definitions) -> Result<()> {
     }
     ensure!(
         faults.is_empty(),
-        "{}\nhint: everything was created and nothing pruned; repair the documents, and apply the file again{}",
+        "{}\nhint: the new definitions stay; repair the documents, and apply the file again{}",
         faults.join("\n"),
         advice(&faults)
     );

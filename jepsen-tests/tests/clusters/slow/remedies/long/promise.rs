@@ -54,6 +54,8 @@ struct Trial<'a> {
 async fn writes_succeed_after_the_failures_that_the_doctor_allows() -> Result<()> {
     let mut untested = Kind::ALL.to_vec();
     untested.retain(|kind| !IN_MODULES.iter().any(|kinds| kinds.contains(kind)));
+    // Only a cluster that an earlier release has created can have it.
+    untested.retain(|&kind| kind != Kind::CASCADE_UNSAFE);
     Box::pin(five_replicas(&mut untested)).await?;
     Box::pin(damage(&mut untested)).await?;
     Box::pin(differing_replicas(&mut untested)).await?;
