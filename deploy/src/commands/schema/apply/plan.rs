@@ -6,7 +6,7 @@
 use std::fmt;
 
 use anyhow::{Result, ensure};
-use borough_proto::http_api::{IndexDefinition, ReferenceDefinition};
+use borough_proto::http_api::{Folding, IndexDefinition, ReferenceDefinition};
 use borough_proto::query::{conflict, path};
 use borough_proto::subscription::{IDLE_DROP_RULE, TYPES};
 use borough_proto::wire::SubscriptionInfo;
@@ -69,11 +69,13 @@ impl Action {
         match self {
             Self::CreateCollection { .. } | Self::PatchCollection { .. } => 0,
             Self::PutSubscription { .. } => 1,
-            Self::CreateIndex { .. } => 2,
-            Self::PutReference { .. } | Self::ReplaceReference { .. } => 3,
-            Self::DeleteReference { .. } => 4,
-            Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 5,
-            Self::StopChanges { .. } => 6,
+            // The oldest index of a field decides on its case, and these were the oldest where the file was dumped.
+            Self::CreateIndex { definition, .. } if definition.folding == Some(Folding::Ascii) => 2,
+            Self::CreateIndex { .. } => 3,
+            Self::PutReference { .. } | Self::ReplaceReference { .. } => 4,
+            Self::DeleteReference { .. } => 5,
+            Self::DeleteSubscription { .. } | Self::DeleteIndex { .. } => 6,
+            Self::StopChanges { .. } => 7,
         }
     }
 }

@@ -266,6 +266,23 @@ fn indexes_that_could_not_be_ready_together_are_refused() {
 }
 
 #[test]
+fn an_index_keeps_its_folding_and_its_seniority() {
+    let index = |name: &str, more: &str| {
+        format!("indexes.{name} = {{ fields = [{{ field = 'a', ignoreCase = true }}]{more} }}\n")
+    };
+    let file = |more: &str| {
+        read::parse(&format!("[collections.c]\n{}{}", index("new", ""), index("old", more)), false).unwrap()
+    };
+    let (stored, usage) = (file(", folding = 'ascii'"), Usage::default());
+    assert!(plan::make(&file(""), &stored, &usage, true).unwrap().steps.is_empty());
+    assert!(plan::make(&file(", folding = 'unicode'"), &stored, &usage, true).is_err());
+    let dumped = read::parse(&write::toml(&stored), false).unwrap();
+    let created =
+        plan::make(&dumped, &definitions::Definitions::default(), &usage, false).unwrap().to_string();
+    assert!(created.contains("folding = \"ascii\"\ncreate index c/new"), "{created}");
+}
+
+#[test]
 fn a_new_index_that_disagrees_on_case_gets_a_warning_unless_it_replaces_the_other() {
     let file = "[collections.articles]\nindexes.new = { fields = [{ field = 'a' }, { field = 'slug', ignoreCase = true }] }";
     let warning = r#"collection articles: index new ignores the case of "slug" and bySlug does not"#;

@@ -139,6 +139,17 @@ fn a_refused_update_changes_nothing() {
 }
 
 #[test]
+fn a_quoted_bound_compares_a_numeric_id_as_text_from_format_8() {
+    for (format, status) in [(7, OpStatus::ConditionFailed), (8, OpStatus::Merged)] {
+        let mut shard = Shard::default();
+        let ops = [put("104", r#"{"id":104}"#), update("104", r#"{"if":"id < \"98\""}"#)];
+        let units = ops.map(|op| unit(vec![op])).to_vec();
+        let reply = shard.apply(wire::Command { format, ..command(0, units) });
+        assert_eq!(reply.units[1].ops[0].status(), status);
+    }
+}
+
+#[test]
 fn only_the_final_document_must_fit() {
     let (mut shard, large) = (Shard::default(), "x".repeat(DOCUMENT_BYTES_MAX * 2 / 3));
     shard.op(0, put("a", &format!(r#"{{"l":["{large}"]}}"#)));

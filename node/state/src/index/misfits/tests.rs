@@ -1,6 +1,6 @@
 //! One shard in the rounds of a build.
 
-use borough_proto::format::{V3, V4};
+use borough_proto::format::{V3, V4, V8};
 use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, step::Kind};
 use bytes::Bytes;
 
@@ -72,6 +72,25 @@ fn a_misfit_is_listed_once_on_either_side_of_the_backfill() {
     shard.op(0, delete("b"));
     assert_eq!(listed(&shard).len(), 3);
     assert!(!serves_queries(&shard));
+}
+
+#[test]
+fn the_size_of_a_value_is_that_of_its_folding() {
+    // The Kelvin sign has three bytes, and folds to `k`.
+    let body = format!(r#"{{"name":"Ju\u0308rgen {}"}}"#, "\u{212a}".repeat(400));
+    for (folds_unicode, status) in [(false, OpStatus::BadValue), (true, OpStatus::Created)] {
+        let field =
+            wire::IndexField { path: "name".into(), ignore_case: true, folds_unicode, ..Default::default() };
+        let (mut shard, fields) = (Shard::default(), vec![field]);
+        run(
+            &mut shard,
+            Task::Define(wire::IndexInfo { id: INDEX, collection: 1, fields, ..Default::default() }),
+        );
+        backfill(&mut shard, usize::MAX);
+        let reply =
+            shard.apply(wire::Command { format: V8, ..command(0, vec![unit(vec![put("a", &body)])]) });
+        assert_eq!(reply.units[0].ops[0].status(), status);
+    }
 }
 
 #[test]
