@@ -179,7 +179,6 @@ async fn refusals(http: &Http) -> Result<()> {
         // With a filter, an index is read for its order alone only if every match has that field.
         (json!({"filter": "draft != true", "orderBy": "score desc"}), r#"add the condition "score" != null"#),
         (json!({"filter": "author IN (null, \"a1\")", "orderBy": "time"}), r#""time" != null"#),
-        (json!({"filter": "tags = \"t2\""}), "tags:VALUE"),
         (json!({"filter": "kinds:1", "orderBy": "a, b desc"}), r#""number","array":true},{"field":"a""#),
         (json!({"filter": "draft = true", "orderBy": "score desc"}), "needs an index on (draft, score)"),
     ] {
@@ -188,6 +187,7 @@ async fn refusals(http: &Http) -> Result<()> {
     }
     for (body, field, limit) in [
         (json!({"filter": "(".repeat(100)}), "filter", Some(16)),
+        (json!({"filter": "tags = \"t2\""}), "filter", None),
         (json!({"scan": true, "orderBy": ".tags[]"}), "orderBy", None),
         (json!({"fields": ["a..b"]}), "fields[0]", None),
         (json!({"pageSize": 0}), "pageSize", Some(1000)),
