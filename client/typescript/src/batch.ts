@@ -110,7 +110,7 @@ function split(ops: readonly Op[]): Part[] {
   const ofCollection = new Map<string, number>();
   const ofId = new Map<string, number>();
   for (const [position, op] of ops.entries()) {
-    const text = batchText(op, position);
+    const text = batchText(op);
     const document = documentOf(op);
     const bytes = byteLength(text) + 1;
     let number = ofCollection.get(op.collection) ?? parts.length;

@@ -21,10 +21,13 @@ export function randomKey(): string {
 
 const STRING_OR_NUMBER = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 
-/** A number that a double would write differently, such as `19.90` or one with 30 digits. */
-export class Spelling {
+/** JSON text that is written as it is. */
+export class Verbatim {
   constructor(readonly text: string) {}
+}
 
+/** A number that a double would write differently, such as `19.90` or one with 30 digits. */
+export class Spelling extends Verbatim {
   toJSON(): number {
     return Number(this.text);
   }
@@ -61,25 +64,21 @@ export function snapshot(value: unknown): unknown {
 
 /** Like `JSON.stringify`, but writes a `bigint`, and refuses values that it would silently lose. */
 export function stringifyJson(root: unknown): string {
-  return stringifyAt("", root);
-}
-
-/** `place` is where `root` lies in the request, for the path in an error. */
-export function stringifyAt(place: string, root: unknown): string {
   let mark: string | undefined;
-  const verbatim = (digits: string) => (mark ??= randomId()) + digits;
+  const texts: string[] = [];
+  const verbatim = (text: string) => `${(mark ??= randomId())}${texts.push(text) - 1}`;
   /** The objects that are being written, outermost first, and the name of each in the one before. */
   const open: { value: unknown; name: string }[] = [];
   function pathTo(name: string): string {
     const names = [...open.map((level) => level.name), name].slice(1);
     const steps = names.map((name, depth) => (Array.isArray(open[depth]?.value) ? `[${name}]` : `.${name}`));
-    return (place + steps.join("")).replace(/^\./, "");
+    return steps.join("").replace(/^\./, "");
   }
   function replace(this: Record<string, unknown>, name: string, converted: unknown): unknown {
     while (open.length > 0 && open.at(-1)?.value !== this) open.pop();
     // `converted` has been through `toJSON`, which some programs define for `bigint`.
     const own = this[name];
-    if (own instanceof Spelling) return verbatim(own.text);
+    if (own instanceof Verbatim) return verbatim(own.text);
     const value = typeof own === "bigint" ? own : unboxed(converted);
     if (typeof value === "bigint") return verbatim(value.toString());
     const loss = lossOf(own, value);
@@ -91,7 +90,7 @@ export function stringifyAt(place: string, root: unknown): string {
   }
   try {
     const text = JSON.stringify(root, replace);
-    return mark ? text.replace(new RegExp(`"${mark}([^"]+)"`, "g"), "$1") : text;
+    return mark ? text.replace(new RegExp(`"${mark}(\\d+)"`, "g"), (_, position: string) => texts[Number(position)] ?? "") : text;
   } catch (cause) {
     if (isBoroughError(cause)) throw cause;
     throw Object.assign(invalid(`cannot write the value as JSON: ${String(cause)}`), { cause });

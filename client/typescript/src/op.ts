@@ -1,9 +1,9 @@
-/** Operations for batches and transactions. Building one sends nothing. */
+/** Operations for batches and transactions. Building one sends nothing, but takes its values at once. */
 
 import { invalid } from "./error.js";
 import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { conditionText, type Filter } from "./filter.js";
-import { isObject, stringifyAt } from "./json.js";
+import { isObject, snapshot, stringifyJson, Verbatim } from "./json.js";
 import { PATH_BYTES_MAX, TAILS_MAX } from "./limits.js";
 import { checkOptions } from "./options.js";
 import { revived, toStored, type Revive } from "./stored.js";
@@ -117,18 +117,18 @@ export class Ops<T, R = AnyReferences> {
   }
 
   put<const O extends OpOptions<T> & Ttl = object>(key: Key, document: T, options?: O) {
-    return this.#op<WriteResult<T, O>>(key, "put", toStored(checkDocument(document)), options);
+    return this.#op<WriteResult<T, O>>(key, "put", new Verbatim(stringifyJson(toStored(checkDocument(document)))), options);
   }
 
   patch<const O extends OpOptions<T> & Ttl = object>(key: Key, patch: Patch<T>, options?: O) {
     if (tailsOf(patch).length > 0) return this.update(key, { merge: patch }, options);
-    return this.#op<WriteResult<T, O>>(key, "patch", checkDocument(patch), options);
+    return this.#op<WriteResult<T, O>>(key, "patch", new Verbatim(stringifyJson(checkDocument(patch))), options);
   }
 
   update<const O extends OpOptions<T> & Ttl = object>(key: Key, changes: Changes<T>, options?: O) {
-    const body = changesBody(changes);
+    const body = snapshot(changesBody(changes)) as Record<string, unknown>;
     const plain = this.#op<WriteResult<T, O>>(key, "update", body, options);
-    const tails = tailsOf(body.merge);
+    const tails = tailsOf(changes.merge);
     if (tails.length === 0) return plain;
     // A router refuses an `if` in both places.
     const inBody = plain.options.if === undefined;
@@ -166,17 +166,16 @@ export function checkOps(ops: readonly Op[]): void {
 }
 
 /** The operation as an element of a `:batchWrite`. */
-export function batchText({ action, key, value, options }: Op, position: number): string {
+export function batchText({ action, key, value, options }: Op): string {
   if (action === "get" || action === "check") throw invalid(`a batch of writes cannot ${action}`);
   for (const name of ["if", "ifExists", "return"]) {
     if (options[name]) throw invalid(`the option \`${name}\` needs a transaction`);
   }
-  const place = `writes[${position}]`;
-  if (action === "restore") return stringifyAt(place, { restore: { record: value, ...options } });
+  if (action === "restore") return stringifyJson({ restore: { record: value, ...options } });
   const members = { put: { document: value }, patch: { merge: value }, update: value, delete: {} };
   const { ifMatch, ifAbsent, ttl } = options;
   // A stray `sort` among an update's changes must not name another document.
-  return stringifyAt(place, { [action]: { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key, sort: key.sort } });
+  return stringifyJson({ [action]: { ifMatch, ifAbsent, ttl, ...(members[action] as object), ...key, sort: key.sort } });
 }
 
 /** The result of an item that succeeded, or found no document. */

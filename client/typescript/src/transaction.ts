@@ -4,7 +4,6 @@ import { documentOf, transact } from "./batch.js";
 import type { Call, Core } from "./call.js";
 import type { Collection } from "./collection.js";
 import { invalid, isBoroughError, isConflict, notFound, type BoroughError } from "./error.js";
-import { snapshot } from "./json.js";
 import { Op } from "./op.js";
 import { CALL, checkOptions } from "./options.js";
 import { fromStored } from "./stored.js";
@@ -26,9 +25,8 @@ function ttlOf(options?: Ttl): Ttl {
   return { ttlMs: options?.ttlMs };
 }
 
-/** A copy that later changes to the program's objects do not reach. */
 function withOptions(op: Op, more: object): Op {
-  return new Op(op.collection, op.key, op.action, snapshot(op.value), { ...op.options, ...more }, op.revive);
+  return new Op(op.collection, op.key, op.action, op.value, { ...op.options, ...more }, op.revive);
 }
 
 function toOp({ op: check, read, write }: Use): Op {
@@ -89,9 +87,8 @@ export class Transaction {
   }
 
   #write(op: Op): void {
-    const write = withOptions(op, {});
     const use = this.#use(op);
-    use.write = write;
+    use.write = op;
     // Writes keep their order, because a deletion cascades at once.
     this.#uses.delete(documentOf(op));
     this.#uses.set(documentOf(op), use);

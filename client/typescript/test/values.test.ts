@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { runInNewContext } from "node:vm";
-import { and, Borough, not, or, setStrictOptions, stringifyJson, type Data, type Transaction } from "borough-client";
+import { and, Borough, not, or, setStrictOptions, stringifyJson, type Data, type Op, type Transaction } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, schema } from "./faults.js";
 import { bury, digits, forSeeds, object, pick, some } from "./generate.js";
@@ -78,17 +78,15 @@ test("a value that JSON would lose is refused with its path, wherever it is", ()
   forSeeds(LOST.length * 4, async (random, seed) => {
     const [document, path] = bury(random, LOST[seed % LOST.length]);
     const target = offline.collection("docs");
-    const [other, put] = [target.op.delete("b"), target.op.put("a", document)];
     const writes = {
       "": () => pick(random, [() => target.put("a", document), () => target.create(document)])(),
       "merge.": () => target.update("a", { merge: document }),
       "append.log[0].": () => target.update("a", { append: { log: [document] } }),
-      "writes[1].put.document.": () => offline.batchWrite([other, put]),
-      "ops[1].put.": () => offline.transact([other, put]),
     };
     for (const [place, write] of Object.entries(writes)) {
       assert.equal((await fails(write(), "invalid-argument")).field, place + path);
     }
+    assert.throws(() => target.op.put("a", document), { code: "invalid-argument", field: path });
     const unsaved = docs.update("absent", (start) => ({ ...start, ...document }), { orCreate: {} });
     assert.equal((await fails(unsaved, "invalid-argument")).field, path);
   }));
@@ -238,6 +236,16 @@ test("a transaction takes each value at the call, and moves a document in its st
   await updated;
   const texts = await Promise.all(["row1", "row2", "row3", "target"].map((id) => storedText(`docs/${id}`)));
   assert.deepEqual(texts, ['{"inner":{"n":1},"other":{"n":4}}', '{"inner":{"n":2}}', '{"inner":{"n":3}}', text]);
+});
+
+test("an operation takes its values when it is built", async () => {
+  const [row, ops] = [{ inner: { n: 0 } }, [] as Op[]];
+  for (const build of [() => docs.op.put("built", row), () => docs.op.patch("built", { a: row }), () => docs.op.update("built", { set: { b: row } })]) {
+    ops.push(build());
+    row.inner.n++;
+  }
+  await db.batchWrite(ops);
+  assert.equal(await storedText("docs/built"), '{"inner":{"n":0},"a":{"inner":{"n":1}},"b":{"inner":{"n":2}}}');
 });
 
 test("a transaction's methods refuse the options that they cannot apply", async () => {
