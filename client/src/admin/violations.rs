@@ -259,7 +259,7 @@ impl Admin {
         let mut missing = BTreeSet::new();
         for keys in keys.chunks(READ_KEYS * READS) {
             let reads =
-                Vec::from_iter(keys.chunks(READ_KEYS).map(|keys| self.read(collection, keys).records()));
+                Vec::from_iter(keys.chunks(READ_KEYS).map(|keys| self.batch(collection, keys).records()));
             for (key, record) in keys.iter().zip(try_join_all(reads).await?.into_iter().flatten()) {
                 if record?.is_none_or(|record| record.expires_ms.is_some()) {
                     missing.insert(key.clone());
@@ -270,12 +270,12 @@ impl Admin {
     }
 
     async fn is_unchanged(&self, collection: &str, document: &Doc<Json>) -> Result<bool> {
-        let read = self.read(collection, &[(document.id.clone(), document.sort.clone())]);
+        let read = self.batch(collection, &[(document.id.clone(), document.sort.clone())]);
         let now = read.await?.pop().transpose()?.flatten();
         Ok(now.is_some_and(|now| now.etag == document.etag))
     }
 
-    fn read(&self, collection: &str, keys: &[Key]) -> BatchGet<Json> {
+    fn batch(&self, collection: &str, keys: &[Key]) -> BatchGet<Json> {
         let keys = keys.iter().cloned().map(|(id, sort)| match sort {
             Some(sort) => BatchKey::Sorted { id, sort },
             None => BatchKey::Id(id),

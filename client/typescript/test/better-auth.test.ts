@@ -131,6 +131,6 @@ test("a migration fails while documents repeat a unique value, and names them", 
     plugins: [{ id: "badges", schema: { badge: { fields: { code: { type: "string", unique } } } } }],
   });
   await migrate(badges(false), { client });
-  for (const id of ["one", "two"]) await client.collection("badge").put(id, { code: "same" });
+  for (const id of ["one", "two"]) await client.collection("auth-badge").put(id, { code: "same" });
   await assert.rejects(migrate(badges(true), { client }), /does not hold: .*badge\/(one|two)/);
 });

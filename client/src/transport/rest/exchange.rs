@@ -92,6 +92,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
         | Error::RuleViolation { .. }
         | Error::Incomplete { .. }
         | Error::PartlyDeleted { .. }
+        | Error::Violated { .. }
         | Error::NeedsRouter { .. } => Next::Stop,
     }
 }

@@ -54,7 +54,7 @@ async function nameOf(index: Index): Promise<string> {
 
 /** The documents that block a build, or "". The API has only a sentence for them, whose first words never change. */
 async function blockersOf(call: Call, operation: string): Promise<string> {
-  const decode = (reply: { body: string }) => (JSON.parse(reply.body) as { waits?: string }).waits ?? "";
+  const decode = (reply: { body: unknown }) => (reply.body as { waits?: string }).waits ?? "";
   const waits = await send(call, { method: "GET", path: `/admin/v1/operations/${operation}`, decode });
   return /^\d+ documents? needs? repair/.test(waits) ? waits : "";
 }
