@@ -131,6 +131,8 @@ pub const IN_VALUES_MAX: usize = 1000;
 pub const PATTERN_PART_CHARS_MAX: usize = 128;
 /// Most rules of a collection.
 pub const RULES_MAX: usize = 16;
+/// Rules that one request changes: enough to replace each by one with another name.
+pub const RULE_CHANGES_MAX: usize = 2 * RULES_MAX;
 /// Longest rule or `where` of an index, in bytes.
 pub const CONDITION_BYTES_MAX: usize = 4096;
 /// Bytes of all of those in a cluster. They travel with the cluster map.

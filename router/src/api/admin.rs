@@ -19,7 +19,7 @@ use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::format::{self, Feature};
 use borough_proto::http_api::headers::MERGE_PATCH;
 use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, valid_collection_name};
-use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULES_MAX};
+use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
 use borough_proto::{unconfirmed, wire};
@@ -72,9 +72,6 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
         _ => Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "collections do not support this method")),
     }
 }
-
-/// Enough to replace every rule by one with another name.
-const RULE_CHANGES_MAX: usize = 2 * RULES_MAX;
 
 /// Such a `PUT` keeps the other options, so that setting a feed, a quota or rules never drops a default time to live.
 fn has_only_extras(options: &CollectionPatch) -> bool {

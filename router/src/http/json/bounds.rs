@@ -69,6 +69,7 @@ impl Shape {
             "consumers" => Self::Elements(limits::CONSUMERS_MAX),
             "nodes" => Self::Elements(limits::LOST_NODES_MAX),
             "rules" => Self::Elements(limits::RULES_MAX),
+            "ruleChanges" => Self::Elements(limits::RULE_CHANGES_MAX),
             "rights" => Self::Elements(ALL_RIGHTS.len()),
             "collections" => Self::Elements(limits::TOKEN_COLLECTIONS_MAX),
             // A subscription may repeat a type as often as its small body has room.
