@@ -70,7 +70,9 @@ impl Shard {
         now_ms: u64,
         wait: Wait,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        if (scan.index == 0 && !scan.size) || scan.checks_coverage {
+        let needs_counter =
+            if scan.checks_coverage { scan.index != 0 } else { scan.index == 0 && !scan.size };
+        if needs_counter {
             self.machine.counted.lock().insert(scan.collection);
         }
         let (collection, partition) = (scan.collection, scan.partition.clone().filter(|_| scan.size));

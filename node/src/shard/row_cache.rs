@@ -62,13 +62,13 @@ impl RowCache {
 
     /// Call it before `batch` is applied, and keep readers out until then.
     pub(super) fn before_batch(&self, cache: &Cache, space: &VersionedSpace, batch: &Batch) {
+        self.tallies(space).before_batch(space, batch);
         let has_global = !self.global.lock().is_empty() && !defect::has(Defect::StaleGlobalRows);
         let is_cached = |key: &&Bytes| is_row(key) || (has_global && self.is_global_row(key));
         let mut rows = batch.changes.iter().map(|(key, _)| key).filter(is_cached).peekable();
         if rows.peek().is_none() {
             return;
         }
-        self.tallies(space).before_batch(space, batch);
         let lengths = *self.lengths.lock();
         for key in rows {
             let mut left = lengths;

@@ -2,18 +2,23 @@
 //!
 //! The shard stores the number of its documents. The rows are counted once, over as many requests as that takes, and
 //! apply then adjusts their number. Both include what has expired. The caller keeps apply out during each step.
+//!
+//! Documents with an id of their own are counted in the same way. Where there is none, a key serves a filter on `id`.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
+use borough_proto::query::path::own_id;
 use borough_proto::wire::Coverage;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::View;
+use super::query::ENTRY_BYTES;
+use crate::documents::record::Borrowed;
 use crate::store::{Batch, StoreError};
+use crate::{View, keys};
 
-/// Each change costs apply a read. So a count is forgotten once this many more changes than rows have passed without a query.
+/// Each change costs apply a read. So a count is forgotten once this many more changes than entries have passed without a query.
 const SPARE_CHANGES: u64 = 1024;
 /// Beyond this, all counts are forgotten (I8).
 const COUNTS_MAX: usize = 1024;
@@ -27,6 +32,8 @@ struct RowCount {
     /// The rows before this key are counted.
     reached: Bytes,
     rows: u64,
+    /// The entries that counting has read.
+    read: u64,
     /// Since the last query.
     changes: u64,
 }
@@ -41,18 +48,21 @@ impl RowCounts {
         rows_max: usize,
     ) -> Result<Coverage, StoreError> {
         let known = self.0.lock().get(&range.start).filter(|count| count.reached <= range.end).cloned();
-        let (from, mut rows) = known.map_or((range.start.clone(), 0), |count| (count.reached, count.rows));
+        let (from, mut rows, before) =
+            known.map_or((range.start.clone(), 0, 0), |count| (count.reached, count.rows, count.read));
+        let mut read = 0;
         let mut reached = range.end.clone();
         if from < range.end {
             let rest = view.scan((Bound::Included(from), Bound::Excluded(range.end.clone())), false);
-            for (read, entry) in rest.enumerate() {
-                let (key, _) = entry?;
-                if read == rows_max.max(1) {
+            for entry in rest {
+                let (key, value) = entry?;
+                if read >= rows_max.max(1) {
                     // A copy, since the key may be a slice of a much larger buffer.
                     reached = Bytes::copy_from_slice(&key);
                     break;
                 }
-                rows += 1;
+                rows += u64::from(is_counted(&key, &value)?);
+                read += 1 + value.len() / ENTRY_BYTES;
             }
         }
         let coverage = if reached < range.end {
@@ -68,7 +78,7 @@ impl RowCounts {
         }
         // A concurrent request may have come further.
         if counts.get(&range.start).is_none_or(|other| other.reached <= reached) {
-            counts.insert(range.start, RowCount { reached, rows, changes: 0 });
+            counts.insert(range.start, RowCount { reached, rows, read: before + read as u64, changes: 0 });
         }
         Ok(coverage)
     }
@@ -79,7 +89,7 @@ impl RowCounts {
         for (key, value) in &batch.changes {
             let before = counts.range_mut::<Bytes, _>(..=key).next_back();
             if let Some((start, count)) = before.filter(|(_, count)| *key < count.reached)
-                && count.change(view, key, value.is_some()).is_none()
+                && count.change(view, key, value.as_ref()).is_none()
             {
                 let start = start.clone();
                 counts.remove(&start);
@@ -90,21 +100,57 @@ impl RowCounts {
 
 impl RowCount {
     /// `None` if it is to be forgotten. A failed read must not fail apply, which other replicas run without it (I5).
-    fn change<V: View + ?Sized>(&mut self, view: &V, key: &[u8], is_put: bool) -> Option<()> {
-        self.changes = Some(self.changes + 1).filter(|&changes| changes <= self.rows + SPARE_CHANGES)?;
-        self.rows = self.rows.checked_sub(view.get(key).ok()?.is_some().into())? + u64::from(is_put);
+    fn change<V: View + ?Sized>(&mut self, view: &V, key: &[u8], new: Option<&Bytes>) -> Option<()> {
+        self.changes =
+            Some(self.changes + 1).filter(|&changes| changes <= self.rows.max(self.read) + SPARE_CHANGES)?;
+        let weight =
+            |value: Option<&Bytes>| value.map_or(Some(0), |value| is_counted(key, value).ok().map(u64::from));
+        self.rows = self.rows.checked_sub(weight(view.get(key).ok()?.as_ref())?)? + weight(new)?;
         Some(())
     }
+}
+
+/// Every row counts, and a document if it has an id of its own.
+fn is_counted(key: &[u8], value: &[u8]) -> Result<bool, StoreError> {
+    if key.first() != Some(&keys::DOCUMENT) {
+        return Ok(true);
+    }
+    let id = keys::parse_document_key(key).map_or("", |(id, _)| id);
+    Ok(own_id(id, Borrowed::decode(value)?.body).is_some())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::keys;
+    use crate::documents::record::Record;
     use crate::tests::MemoryView;
 
     fn key(number: u32) -> Bytes {
         keys::scoped(keys::ROW, 2, &number.to_be_bytes())
+    }
+
+    #[test]
+    fn one_item_with_its_own_id_is_found_among_many() {
+        let (view, counts) = (MemoryView::default(), RowCounts::default());
+        let write = |sort: u32, body: Option<&'static str>| {
+            let record = |body: &'static str| {
+                Record { flags: 0, version: 1, expires_ms: None, body: body.into() }.encode()
+            };
+            let key = keys::document_key(1, "acme", Some(&format!("{sort:04}")));
+            let batch = Batch { changes: vec![(key, body.map(record))] };
+            counts.before_batch(&view, &batch);
+            view.write(batch);
+        };
+        let range = keys::scoped(keys::DOCUMENT, 1, &[])..keys::scoped(keys::DOCUMENT, 2, &[]);
+        let step = || counts.compare(&view, range.clone(), 0, 600).unwrap();
+        (0..1000)
+            .for_each(|sort| write(sort, Some(["{}", r#"{"id":"acme"}"#, r#"{"id":7}"#][sort as usize % 3])));
+        write(999, Some(r#"{"id":"bolt"}"#));
+        assert_eq!([step(), step()], [Coverage::Counting, Coverage::Incomplete]);
+        write(999, None);
+        assert_eq!(step(), Coverage::Complete);
+        write(5, Some(r#"{"id":"cove"}"#));
+        assert_eq!(step(), Coverage::Incomplete);
     }
 
     #[test]

@@ -22,7 +22,7 @@ const COUNTED_MAX: usize = 50_000;
 /// Likewise, the bytes of documents.
 const MEASURED_BYTES_MAX: u64 = 64 << 20;
 /// A document counts as one more entry for each so many bytes, so that a budget of entries bounds the bytes too.
-const ENTRY_BYTES: usize = 4 << 10;
+pub(super) const ENTRY_BYTES: usize = 4 << 10;
 /// The most that a [`Watch`] keeps of what is replaced between two chunks.
 const REPLACED_BYTES_MAX: u64 = 64 << 20;
 
@@ -80,7 +80,8 @@ impl Cursor {
             };
         let page = (!scan.count).then(|| Merge::new(Arc::new(Selector::of_range(scan.clone())), [now_ms]));
         let reply = wire::IndexScanReply { selected: !scan.ranges.is_empty(), ..Default::default() };
-        let counts_all = scan.index == 0 && scan.hashes.is_none() && scan.start.is_empty();
+        let counts_all =
+            scan.index == 0 && scan.hashes.is_none() && scan.start.is_empty() && !scan.checks_coverage;
         let total =
             (counts_all && !ranges.iter().all(read::is_empty)).then(|| Box::new(Total::new(&scan, now_ms)));
         Self { scan, now_ms, ranges, page, total, entries: 0, bytes: 0, reply, newest_deadline: 0 }
@@ -197,7 +198,8 @@ impl Cursor {
         Ok(self.ranges.is_empty())
     }
 
-    /// Takes one step of comparing the rows in the scan's range with the documents of its collection.
+    /// Takes one step of comparing the rows in the scan's range with the documents of its collection, or without an
+    /// index, of looking for documents with an id of their own.
     fn coverage<V: View + ?Sized>(
         &self,
         view: &V,
@@ -207,9 +209,10 @@ impl Cursor {
     ) -> Result<Coverage, StoreError> {
         let collection = self.scan.collection;
         match self.ranges.as_slice() {
-            [(Bound::Included(from), Bound::Excluded(to))]
-                if self.scan.index != 0 && indexes.is_built(collection, collection) =>
-            {
+            [(Bound::Included(from), Bound::Excluded(to))] if self.scan.index == 0 => {
+                tallies.whole.compare(view, from.clone()..to.clone(), 0, budget)
+            }
+            [(Bound::Included(from), Bound::Excluded(to))] if indexes.is_built(collection, collection) => {
                 let documents = number(view.get(&keys::scoped(keys::COUNT, collection, &[]))?)?;
                 tallies.whole.compare(view, from.clone()..to.clone(), documents, budget)
             }

@@ -4,6 +4,7 @@ mod lookup;
 pub(crate) mod mistakes;
 mod outline;
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::Deserializer;
@@ -20,6 +21,7 @@ pub use crate::field_path::{Step, canonical, extended_len, has_each, is_extended
 pub(crate) use crate::field_path::{dotted, parsable};
 use crate::limits::FIELD_PATH_BYTES_MAX;
 use crate::query::Invalid;
+use crate::query::value::Value;
 use crate::work::{SIBLING, Work};
 
 /// One item for each path. A scan makes several of these for each row, so the usual ones need no allocation.
@@ -201,6 +203,14 @@ impl Visitor<'_> for NameIn<'_> {
     fn visit_bytes<E>(self, name: &[u8]) -> Result<Self::Value, E> {
         Ok(self.0.binary_search_by(|wanted| wanted.as_bytes().cmp(name)).ok())
     }
+}
+
+/// A string other than its key `id` that a document stores as its `id`. A stored number does not keep a string from
+/// finding the key.
+pub fn own_id<'a>(id: &str, body: &'a [u8]) -> Option<Cow<'a, str>> {
+    let Found::Value(json) = find(body, "id") else { return None };
+    let Value::Text(own) = Value::from_json(json)? else { return None };
+    (own != id).then_some(own)
 }
 
 #[cfg(test)]

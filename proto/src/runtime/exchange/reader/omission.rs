@@ -17,19 +17,30 @@ impl<C: ReadContext> Reader<'_, C> {
             return Ok(found.await != Some(false));
         }
         let request = wire::IndexScan { checks_coverage: true, ..(*omission.rows).clone() };
+        match self.check_coverage(&request).await? {
+            Some(unknown) => self.has_fewer_rows(unknown, omission).await,
+            None => Ok(true),
+        }
+    }
+
+    /// Asks every shard. `None` if one is incomplete, and otherwise the shards that cannot tell.
+    pub(super) async fn check_coverage(
+        &mut self,
+        request: &wire::IndexScan,
+    ) -> Result<Option<Vec<ShardId>>, ForwardError> {
         let (mut due, mut unknown) = (self.shards(None)?, Vec::new());
         while !due.is_empty() {
             let scans: Vec<_> = due.drain(..).map(|shard| (shard, request.clone())).collect();
             for (shard, reply) in self.scatter(&scans).await? {
                 match reply.coverage() {
                     Coverage::Complete => {}
-                    Coverage::Incomplete => return Ok(true),
+                    Coverage::Incomplete => return Ok(None),
                     Coverage::Counting => due.push(shard),
                     Coverage::Unknown => unknown.push(shard),
                 }
             }
         }
-        self.has_fewer_rows(unknown, omission).await
+        Ok(Some(unknown))
     }
 
     /// Compares separate counts, for the shards that cannot compare them at one instant. The documents are counted before

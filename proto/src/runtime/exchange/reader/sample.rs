@@ -16,10 +16,10 @@ const SHARD_BYTES_MAX: u32 = 256 << 10;
 const TIME_PART: u32 = 4;
 
 /// The matches among the first documents of some shards, cut down to the fields that were asked for.
-pub(super) struct Sample {
-    pub matches: Vec<wire::Document>,
+struct Sample {
+    matches: Vec<wire::Document>,
     /// The shards have no further documents.
-    pub is_complete: bool,
+    is_complete: bool,
 }
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -43,7 +43,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     /// `None` if a shard does not answer in time.
-    pub(super) async fn read_sample(
+    async fn read_sample(
         &mut self,
         collection: u32,
         shards: &[ShardId],
