@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::cli::{CollectionCommand, CreateArgs, QuotaArgs, Target};
 use crate::commands::client;
+use crate::commands::cluster::operations;
 use crate::exit::{print_data, warn};
 use crate::terminal;
 
@@ -55,7 +56,7 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
             line(&set_quotas(&admin, found, quotas).await?)
         }
         CollectionCommand::Rules { name, set, remove, target } => {
-            line(&change_rules(&client(&target)?.admin(), &name, set, &remove).await?)
+            line(&change_rules(&operations::admin(&target)?, &name, set, &remove).await?)
         }
         CollectionCommand::Delete { name, yes, target } => delete(&name, yes, &target).await,
     }
