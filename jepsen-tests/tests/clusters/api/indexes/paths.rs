@@ -216,9 +216,10 @@ async fn guarded_writes(http: &Http) -> Result<()> {
         ("source > 1", "", Some("is a string")),
         // One document has each of these, whichever page it is on.
         (r#"verifiedAt = null AND note = null AND NOT .lines[].sku:"a""#, "", None),
-        // A cleanup that runs again, and a filter that matches nothing.
-        ("expired = true", "", None),
-        ("stauts = null AND verifiedAt = 2", "", None),
+        // These match nothing, and only the last has known fields.
+        ("expired = true", "", refusal),
+        ("stauts = null AND verifiedAt = 2", "", refusal),
+        ("note = null AND verifiedAt = 2", "", None),
         // A backfill, and migrations that run again.
         ("plan.name = null", "a&plan", None),
         (r#".["a,b"] = null"#, "a%2Cb", None),

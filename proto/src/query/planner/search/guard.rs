@@ -3,9 +3,8 @@
 //! A write cannot be undone. So unless `strict` is false, it is **guarded**: it is refused for every likely mistake.
 //! This file adds two that concern only writes:
 //!
-//! - **A field that no document has.** `stauts != "open"` matches every document. `expired = true` matches none, and is
-//!   what a cleanup looks like when it runs again, so it is refused only if the documents have a similar name. A field that
-//!   an index or a reference names is no misspelling. Nor is one that the update changes, as in a backfill.
+//! - **A field that no document has.** `stauts != "open"` matches every document. `exipred = true` silently matches
+//!   none. A field that an index or a reference names is no misspelling. Nor is one that the update changes, as in a backfill.
 //! - **An old key in a copied item.** A read adds `id` and `sort` to an item's body. If a program stores that body under
 //!   the sort key `2a`, it still says `"sort": "1a"`. Filters test the stored field, so deleting `sort = "1a"` to remove
 //!   the original would remove the copy too.
@@ -30,7 +29,9 @@ const ADDS_KEY: u32 = DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT;
 #[derive(Debug, Clone, Default)]
 #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
 pub(crate) struct Guard {
-    /// The paths that some document must have, because documents match for lacking them.
+    /// The paths that some document must have.
+    pub tested: Vec<String>,
+    /// Those of them that documents match for lacking, so that a search which cannot tell refuses the write too.
     pub required: Vec<String>,
     /// The paths of the filter that the write changes.
     pub changed: Vec<String>,
@@ -96,6 +97,8 @@ impl Selection {
             let known = [declared(scope), guard.changed.clone(), vec!["id".to_owned()]].concat();
             guard.required = filter.paths_passed_by_null();
             guard.required.retain(|path| !known.contains(path));
+            guard.tested = filter.fields.iter().map(|field| field.path.clone()).collect();
+            guard.tested.retain(|path| !known.contains(path));
             let branches = self.branches.iter_mut().map(|branch| &mut branch.select);
             for check in branches.chain([&mut self.select]).flat_map(|select| &mut select.checks) {
                 check.finds_typos = !known.contains(&check.path);

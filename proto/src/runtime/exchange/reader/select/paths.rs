@@ -142,7 +142,7 @@ impl<C: ReadContext> Reader<'_, C> {
         if may_guess && (is_first || query.is_guarded()) {
             Box::pin(self.guess(query, true, &mut guesses)).await?;
         }
-        if guesses.is_empty() && query.is_guarded() {
+        if guesses.is_empty() && selection.guard.is_some() {
             guesses.extend(Box::pin(self.unknown_field(query)).await?);
         }
         if let Some(invalid) = guesses.drain(..).next() {
@@ -304,25 +304,28 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(found)
     }
 
-    /// Explains the first path that the guard requires and no document has.
+    /// Explains the first path that the guard tests and no document has.
     async fn unknown_field(&mut self, query: Reviewed<'_>) -> Result<Option<Invalid>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
         let Some(guard) = &selection.guard else { return Ok(None) };
-        for path in &guard.required {
+        for path in &guard.tested {
             if checks.iter().any(|check| check.path == *path && check.is_known()) {
                 continue;
             }
             let check = PathCheck { path: path.clone(), member: "filter".to_owned(), ..PathCheck::default() };
+            let widens = query.is_guarded() && guard.required.contains(path);
             let remedy = match self.finds_path(query, &check, true).await? {
                 Some(true) => continue,
+                None if !widens => continue,
+                // An empty collection or partition has no field, but nothing to lose either.
+                Some(false) if !widens && self.exists(selection, "id != null").await? != Some(true) => break,
                 Some(false) => "check its spelling",
                 None => {
                     "check its spelling, or if it is rare, raise the timeout so that all documents are searched"
                 }
             };
-            let detail = format!(
-                "no document was found with {path:?}, and the filter matches those that lack it; {remedy}"
-            );
+            let effect = if widens { ", and the filter matches those that lack it" } else { "" };
+            let detail = format!("no document was found with {path:?}{effect}; {remedy}");
             return Ok(Some(Invalid::new("filter", detail)));
         }
         Ok(None)
