@@ -81,6 +81,17 @@ fn a_router_that_does_not_answer_is_a_failure_with_1() {
 }
 
 #[test]
+fn the_dry_run_of_an_import_contacts_no_cluster() {
+    let (router, dir) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
+    let (url, file) = (format!("http://{}", router.local_addr().unwrap()), dir.path().join("users.csv"));
+    std::fs::write(&file, "id,name\n1,Ada\n").unwrap();
+    let output = borough(&["import", "users", file.to_str().unwrap(), "--dry-run", "--router", &url], &[]);
+    assert!(output.status.success(), "{}", stderr(&output));
+    router.set_nonblocking(true).unwrap();
+    assert_eq!(router.accept().unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[test]
 fn a_service_that_follows_somebody_who_is_not_its_parent_does_not_start() {
     let output = borough(&["node", "--data-dir", "/nonexistent", "--die-with-parent", "1"], &[]);
     assert_eq!(output.status.code(), Some(1));

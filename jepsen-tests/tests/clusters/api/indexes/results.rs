@@ -102,10 +102,24 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
         http.get(path).refused(ProblemKind::NO_INDEX).await?;
     }
     check_eq!(query(http, "replies", &json!({"filter": r#"id = "other""#})).await?["warnings"], Value::Null);
+    one_item_stores_an_id(http).await?;
     many_items_store_ids(http).await
 }
 
-/// A sample cannot tell which ids they store.
+async fn one_item_stores_an_id(http: &Http) -> Result<()> {
+    http.create_collection("jottings", &json!({"sortKey": true})).await?;
+    for batch in 0..6 {
+        let put = |n| json!({"put": {"id": "acme", "sort": format!("{batch}-{n}"), "document": {}}});
+        http.post("/v1/jottings:batchWrite", &json!({"writes": Vec::from_iter((0..100).map(put))}))
+            .expect(200)
+            .await?;
+    }
+    let bolt = json!({"filter": r#"id = "bolt""#});
+    http.post("/v1/jottings:query", &bolt).expect(200).await?;
+    http.put("/v1/jottings/acme/last", &json!({"id": "bolt"})).expect(201).await?;
+    http.post("/v1/jottings:query", &bolt).refused(ProblemKind::NO_INDEX).await.map(drop)
+}
+
 async fn many_items_store_ids(http: &Http) -> Result<()> {
     http.create_collection("drafts", &json!({"sortKey": true})).await?;
     for tenant in 0..24 {
