@@ -117,8 +117,7 @@ async fn matches_in_order(http: &Http) -> Result<()> {
     ] {
         let (all, scan) = (expected(filter, order_by)?, order_by.is_empty() && filter.contains(" OR "));
         for skip in [0, 5, 100] {
-            let mut body =
-                json!({"filter": filter, "orderBy": order_by, "scan": scan, "pageSize": 7, "skip": skip});
+            let mut body = json!({"filter": filter, "orderBy": order_by, "scan": scan, "pageSize": 7, "skip": skip, "strict": false});
             let items = pages(http, "articles", body.clone()).await?;
             let times: Vec<_> = items.iter().map(|item| item["document"]["time"].clone()).collect();
             if scan {

@@ -82,12 +82,12 @@ async fn fill(http: &Http) -> Result<()> {
 
 /// `rows_max` is for the first page.
 async fn compare(http: &Http, path: &str, filter: &str, order_by: &str, rows_max: u64) -> Result<()> {
-    let body = json!({"filter": filter, "orderBy": order_by, "pageSize": 10, "explain": true});
+    let body =
+        json!({"filter": filter, "orderBy": order_by, "pageSize": 10, "explain": true, "strict": false});
     let rows = query(http, path, &body).await?["plan"]["rowsRead"].as_u64().context("no plan")?;
     ensure!(rows <= rows_max, "{path}: {body} has read {rows} rows");
     // A total keeps the scan from ending early.
-    let scan =
-        json!({"filter": filter, "orderBy": order_by, "pageSize": 1000, "scan": true, "totalSize": true});
+    let scan = json!({"filter": filter, "orderBy": order_by, "pageSize": 1000, "scan": true, "totalSize": true, "strict": false});
     let expected: Vec<Value> = pages(http, path, scan).await?;
     check_eq!(pages(http, path, body.clone()).await?, expected, "{path}: {body}");
     Ok(())
