@@ -351,7 +351,7 @@ impl Search {
         partition: Option<&str>,
         path: &str,
     ) -> wire::SortKey {
-        let timed = self.with_times(map, collection, partition).ok().flatten();
+        let timed = self.with_times(map, collection).ok().flatten();
         Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition).sort_key(path)
     }
 }

@@ -249,9 +249,16 @@ pub async fn ids(http: &Http) -> Result<()> {
     }
     let range = "/v1/vouchers?filter=id%3E=%221%22%20AND%20id%3C%223%22&orderBy=id%20desc&pageSize=3";
     check_eq!(walk(http, range, "id").await?, as_text);
+    // So does an inclusive one, which matches the same ids as without the order.
+    for scan in [false, true] {
+        let from = json!({"filter": r#"id >= "8""#, "orderBy": "id", "scan": scan});
+        check_eq!(members(&query(http, "vouchers", &from).await?, "id"), ["8", "9"]);
+        let up_to = json!({"filter": r#"id <= "2""#, "orderBy": "id desc", "scan": scan});
+        check_eq!(members(&query(http, "vouchers", &up_to).await?, "id"), ["2", "11", "10", "1", "0a", "0"]);
+    }
 
     http.put("/v1/vouchers/20250301", &json!({})).expect(201).await?;
-    ensure!(read(http, "/v1/vouchers?filter=id%3E=%222027%22&orderBy=id", "warnings").await?.is_array());
+    ensure!(read(http, "/v1/vouchers?filter=id%3E%222027%22&orderBy=id", "warnings").await?.is_array());
     http.create_collection("lines", &json!({"sortKey": true})).await?;
     http.put("/v1/lines/1/2", &json!({"id": 1, "sort": 2})).expect(201).await?;
     http.put("/v1/lines/1/10", &json!({"sort": 10})).expect(201).await?;
@@ -285,8 +292,8 @@ pub async fn ids(http: &Http) -> Result<()> {
         ("stale-copies/2", json!({"orderBy": "sort, n"}), false),
         ("stale-copies/1", json!({"orderBy": "sort desc"}), false),
         ("stale-copies/2", json!({"orderBy": "sort desc"}), true),
-        ("vouchers", json!({"filter": r#"id >= "2027""#, "orderBy": "id"}), true),
-        ("vouchers", json!({"filter": r#"id >= "2025-01-01""#, "orderBy": "id"}), true),
+        ("vouchers", json!({"filter": r#"id > "2027""#, "orderBy": "id"}), true),
+        ("vouchers", json!({"filter": r#"id > "2025-01-01""#, "orderBy": "id"}), true),
         ("vouchers", json!({"filter": r#"id > "9""#, "orderBy": "id"}), false),
         ("lines/1", json!({"orderBy": "sort", "strict": true}), true),
         ("lines/1", json!({"filter": "sort > 0", "orderBy": "sort"}), false),

@@ -66,6 +66,11 @@ impl IdBound {
         matches!(self.operator, Operator::Greater | Operator::AtLeast)
     }
 
+    /// Whether it has the form that continues this order after a page's last id.
+    pub fn is_cursor(&self, descending: bool) -> bool {
+        self.operator == if descending { Operator::Less } else { Operator::Greater }
+    }
+
     pub fn is_number(&self) -> bool {
         number_of(&self.text).is_some()
     }

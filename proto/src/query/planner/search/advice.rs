@@ -23,7 +23,7 @@ fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
 pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
     let field = |path: &str| {
         let (known, compared) = (indexed(scope, path), terms.on(path).flat_map(|term| term.kinds()).next());
-        let time = compared.or(terms.says_time(path).then_some(FieldKind::Timestamp));
+        let time = compared.or(scope.is_time(path).then_some(FieldKind::Timestamp));
         let time = time.filter(|&kind| kind == FieldKind::Timestamp);
         let kind = time.or(known.map(IndexField::kind)).or(compared).unwrap_or_default();
         let has_ilike = terms.on(path).any(Term::is_ilike);

@@ -4,7 +4,7 @@
 //! counts as a number, and comes before all other ids. An item may also store a `sort` field that differs from its key.
 //!
 //! For example, `id > "9"` ordered by `id` follows the order of ids, so that a program can pass the last id of one page
-//! as a **cursor** for the next. But `id >= "2026-01-01"` then leaves out the id `20260101`, which passes as text.
+//! as a **cursor** for the next. But `id > "2026-01-01"` then leaves out the id `20260101`, which passes as text.
 //!
 //! The planner notes such a case as a [`KeyDoubt`], and the reader warns only if documents show the difference. A right
 //! program can meet each case, so not even `strict` refuses a query for one. Only a guarded write is refused.
@@ -206,8 +206,8 @@ mod tests {
     #[test]
     fn a_bound_that_may_be_no_cursor_is_doubted_where_text_would_differ() {
         for (filter, ids, is_doubted) in [
-            (r#"id >= "2026-01-01""#, "20251231 20260101", true),
-            (r#"id >= "2026-01-01""#, "2025-12-31 2026-01-02", false),
+            (r#"id > "2026-01-01""#, "20251231 20260101", true),
+            (r#"id > "2026-01-01""#, "2025-12-31 2026-01-02", false),
             (r#"id < "2026""#, "2025-12 2026 2026-01", true),
             (r#"id > "9""#, "9 10 0a", false),
             (r#"id > "9""#, "10", true),

@@ -182,13 +182,13 @@ impl Scope<'_> {
 
     /// Whether the search has that order, and not that of text.
     ///
-    /// A bound at the far end of the order is no cursor. It may be meant as text, and is the same on all pages, so it
-    /// can decide for them all. So does any bound of a write, whose matches must not depend on its order.
+    /// A bound that is inclusive, or at the far end of the order, is no cursor. It compares text as it does without the
+    /// order, and is the same on all pages, so it can decide for them all. So does any bound of a write.
     pub(super) fn orders_by_id(&self) -> bool {
         let key = self.search.order.iter().find(|key| key.path == "id");
         let is_write = guard::is_write(&self.search.request);
         let keeps_text =
-            |bound: &IdBound| key.is_some_and(|key| is_write || bound.is_lower() == key.descending);
+            |bound: &IdBound| key.is_some_and(|key| is_write || !bound.is_cursor(key.descending));
         self.has_id_order() && !self.id_bounds().iter().any(keeps_text)
     }
 

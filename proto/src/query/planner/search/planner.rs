@@ -54,7 +54,7 @@ impl Search {
         if partition.is_none() {
             self.forbid_range(collection)?;
         }
-        let timed = self.with_times(map, collection, partition).map_err(bad)?;
+        let timed = self.with_times(map, collection).map_err(bad)?;
         let scope = Scope::new(timed.as_ref().unwrap_or(self), map, collection, partition);
         self.check_definitions(&scope)?;
         let terms = Terms::new(scope.search.filter.as_ref(), &self.order);

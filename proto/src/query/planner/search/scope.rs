@@ -96,8 +96,7 @@ impl<'a> Scope<'a> {
 
     /// Whether the filter or an index says that the field is a time.
     pub fn is_time(&self, path: &str) -> bool {
-        self.usable.iter().any(|index| index.says_time(path))
-            || self.search.filter.as_ref().is_some_and(|filter| filter.says_time(path))
+        self.search.is_time(self.map, self.collection, path)
     }
 
     /// Whether `index` compares a field of the order otherwise than the search does.

@@ -18,8 +18,8 @@ pub(super) fn than_if(scope: &Scope<'_>, text: &str) -> bool {
     let tests = filter.signed_tests();
     let is_reinterpreted = |field: usize| {
         let path = filter.fields.get(field).map(|field| &field.path);
-        let mut declared =
-            scope.usable.iter().flat_map(|index| &index.fields).filter(|own| Some(&own.path) == path);
+        let indexes = scope.map.indexes_of(scope.collection.id);
+        let mut declared = indexes.flat_map(|index| &index.fields).filter(|own| Some(&own.path) == path);
         declared.any(|own| own.kind() == FieldKind::Timestamp)
             || path.is_some_and(|path| filter.says_time(path) || scope.case(path) != Case::Exact)
     };

@@ -161,7 +161,7 @@ fn a_field_compares_as_a_time_where_the_filter_or_an_index_says_so() {
         (r#"x IS TIMESTAMP AND x < "2026-03-02""#, "x", 2, true),
         (r#"x < "2026-03-02""#, "x", 0, false),
         (r#"both > "2026-03-01""#, "both", 1, true),
-        (r#"due > "2026-03-01""#, "due", 0, false),
+        (r#"due > "2026-03-01""#, "due", 1, true),
         (r#"due > "2026-03-01" AND open = true"#, "due", 1, true),
         (r#"n = 1 AND at > "2026-01-01""#, "n", 1, false),
         (r#"sort = "2026-03-01" AND sort > TIMESTAMP "2026-01-01""#, "n", 1, false),
@@ -619,7 +619,7 @@ fn an_index_on_id_gives_the_result_of_a_scan() {
                 assert_eq!(found, expected, "{filter} by {order_by}");
             }
         }
-        assert_eq!(read(r#"id <= "0""#, "id desc"), [("0", true), ("-3", true)]);
+        assert_eq!(read(r#"id < "0""#, "id desc"), [("-3", true)]);
         assert_eq!(read(r#"id > "5a""#, "id"), [("a", true)]);
         assert!(!posted(&map, r#"id >= "a" AND id < "b""#, "id", false).unwrap().sorts());
     }
@@ -642,13 +642,17 @@ fn a_partial_index_that_bounds_ids_serves_no_paging_by_id() {
 }
 
 #[test]
-fn bounds_follow_the_order_of_ids_unless_one_at_its_far_end_keeps_both_as_stored() {
+fn bounds_follow_the_order_of_ids_only_if_all_are_cursors() {
     let (map, year) = (current([]), r#"id >= "2026" AND id < "2027""#);
     for (filter, order_by, is_numeric) in [
         (r#"n > 1 OR id > "204815""#, "n, id", true),
-        (r#"id >= "1" AND id > "9""#, "id", true),
+        (r#"id > "1" AND id > "9""#, "id", true),
         (r#"NOT id <= "9""#, "id", true),
-        (r#"id > "" AND id <= "10""#, "id desc", true),
+        (r#"id > "" AND id < "10""#, "id desc", true),
+        (r#"id >= "10""#, "id", false),
+        (r#"id <= "9""#, "id desc", false),
+        (r#"NOT id < "10""#, "id", false),
+        (r#"id >= "1" AND id > "9""#, "id", false),
         (r#"id >= "1""#, "id desc", false),
         (r#"id >= "1" AND id < "9""#, "id desc", false),
         (r#"NOT id > "9""#, "id", false),
@@ -661,7 +665,7 @@ fn bounds_follow_the_order_of_ids_unless_one_at_its_far_end_keeps_both_as_stored
         assert_eq!([bounds, order], [is_numeric; 2], "{filter} by {order_by}");
     }
     assert_eq!(posted(&map, r#"id > "9""#, "", true).unwrap().select.id_order(), wire::IdOrder::Text);
-    let (filter, order_by) = (Some(r#"id >= "2027""#.to_owned()), Some("id".to_owned()));
+    let (filter, order_by) = (Some(r#"id > "2027""#.to_owned()), Some("id".to_owned()));
     let deletion = QueryRequest { filter, order_by, scan: Some(true), deletes: true, ..Default::default() };
     let selection = Search::new(deletion).unwrap().plan(&map, &wire::CollectionInfo::default(), None);
     assert_eq!(selection.unwrap().select.id_order(), wire::IdOrder::Text);

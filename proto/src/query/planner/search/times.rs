@@ -6,7 +6,6 @@
 //! rewritten, so they need `TIMESTAMP`.
 
 use super::Search;
-use super::scope::Scope;
 use crate::ClusterMap;
 use crate::query::{Expression, Invalid};
 use crate::wire::{self, FieldKind, IndexInfo, IndexState};
@@ -23,12 +22,18 @@ impl IndexInfo {
 }
 
 impl Search {
+    /// Whether the filter or any index says that the field is a time. A partial index counts even where it cannot
+    /// serve, or adding its condition to a filter would change what the other terms mean.
+    pub(super) fn is_time(&self, map: &ClusterMap, collection: &wire::CollectionInfo, path: &str) -> bool {
+        self.filter.as_ref().is_some_and(|filter| filter.says_time(path))
+            || (!self.is_definition && map.indexes_of(collection.id).any(|index| index.says_time(path)))
+    }
+
     /// The search with `TIMESTAMP` before such strings. `None` if it has none.
     pub(super) fn with_times(
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
-        partition: Option<&str>,
     ) -> Result<Option<Self>, Invalid> {
         let Some((text, filter)) = self.request.filter.as_deref().zip(self.filter.as_ref()) else {
             return Ok(None);
@@ -37,19 +42,9 @@ impl Search {
             return Ok(None);
         }
         let mut paths = filter.times_as_text();
-        paths.retain(|path| {
-            filter.says_time(path) || map.indexes_of(collection.id).any(|index| index.says_time(path))
-        });
+        paths.retain(|path| self.is_time(map, collection, path));
         if paths.is_empty() {
             return Ok(None);
-        }
-        // A partial index speaks only for the documents that it has, and its own condition may compare times.
-        let tried = self.with_filter(Expression::with_timestamps(text, &paths))?;
-        let usable = Scope::new(&tried, map, collection, partition).usable;
-        let count = paths.len();
-        paths.retain(|path| filter.says_time(path) || usable.iter().any(|index| index.says_time(path)));
-        if paths.len() == count {
-            return Ok(Some(tried));
         }
         self.with_filter(Expression::with_timestamps(text, &paths)).map(Some)
     }
