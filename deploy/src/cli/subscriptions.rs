@@ -87,7 +87,7 @@ pub struct CreateSubscriptionArgs {
     /// keep raises the cluster to data format 6, like `borough cluster upgrade`.
     #[arg(long, value_parser = ["drop", "keep"])]
     pub when_idle: Option<String>,
-    /// Let only these tokens pull and acknowledge: a token's name, or jwt:SUB. Without it, the list stays as it is
+    /// Let only these tokens pull and acknowledge: a token's name, jwt:SUB or jwt@ISSUER#SUB. Without it, the list stays as it is
     ///
     /// Raises the cluster to data format 3, like `borough cluster upgrade`.
     #[arg(long = "consumer", value_name = "NAME", value_delimiter = ',')]

@@ -90,7 +90,9 @@ async fn check_worker(
     })?;
     let check = || {
         let map = call.app.forwarder.watch().map();
-        map.subscription_by_id(info.id).map_or(Ok(()), |info| caller.may_consume(info, &source.name))
+        let auth = call.app.security.auth.load();
+        map.subscription_by_id(info.id)
+            .map_or(Ok(()), |info| caller.may_consume(info, &source.name, &auth.config.jwt))
     };
     if !call.app.requires_tokens() || check().is_ok() {
         return Ok(());

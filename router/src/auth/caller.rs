@@ -8,6 +8,7 @@ use borough_proto::wire::SubscriptionInfo;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::denied::{Denied, Reason};
+use crate::config::JwtConfig;
 use crate::http::path::escape;
 use crate::routes::Right;
 
@@ -89,14 +90,20 @@ impl Principal {
     }
 
     /// Whether it is the consumer `name` of a subscription. The prefix keeps a user who can choose their `sub` from
-    /// passing for a token.
-    fn is_consumer(&self, name: &str) -> bool {
-        match (&self.source, name.strip_prefix("jwt:")) {
-            (Source::File | Source::Catalog, None) => self.name == name,
-            (Source::Jwt { .. }, Some(subject)) => self.name == subject,
-            (Source::File | Source::Catalog, Some(_))
-            | (Source::Jwt { .. }, None)
-            | (Source::Anonymous, _) => false,
+    /// passing for a token. A `sub` is unique only within its issuer, so it is not enough if `needs_issuer`.
+    fn is_consumer(&self, name: &str, needs_issuer: bool) -> bool {
+        match &self.source {
+            Source::File | Source::Catalog => {
+                self.name == name && !name.starts_with("jwt:") && !name.starts_with("jwt@")
+            }
+            Source::Jwt { issuer } => {
+                let subject = match name.strip_prefix("jwt@") {
+                    Some(rest) => rest.strip_prefix(issuer.as_str()).and_then(|rest| rest.strip_prefix('#')),
+                    None => name.strip_prefix("jwt:").filter(|_| !needs_issuer),
+                };
+                subject == Some(self.name.as_str())
+            }
+            Source::Anonymous => false,
         }
     }
 
@@ -231,12 +238,24 @@ impl<'a> Caller<'a> {
     ///
     /// # Errors
     /// 403.
-    pub fn may_consume(self, subscription: &SubscriptionInfo, collection: &str) -> Result<(), Denied> {
+    pub fn may_consume(
+        self,
+        subscription: &SubscriptionInfo,
+        collection: &str,
+        issuers: &[JwtConfig],
+    ) -> Result<(), Denied> {
         let Some(principal) = self.0 else { return Ok(()) };
+        let needed_issuer = match &principal.source {
+            Source::Jwt { issuer } => issuers
+                .iter()
+                .any(|other| other.issuer != *issuer && other.can_grant_read(collection))
+                .then_some(issuer),
+            Source::File | Source::Catalog | Source::Anonymous => None,
+        };
         let is_stored = matches!(principal.source, Source::File | Source::Catalog);
         let (allowed, why) = match &subscription.consumers {
             Some(consumers) if !consumers.names.is_empty() => {
-                (consumers.names.iter().any(|name| principal.is_consumer(name)), "")
+                (consumers.names.iter().any(|name| principal.is_consumer(name, needed_issuer.is_some())), "")
             }
             Some(_) | None if is_stored => {
                 (self.writes_every_id(collection), ", and may not write its collection")
@@ -247,7 +266,14 @@ impl<'a> Caller<'a> {
             return Ok(());
         }
         let (token, name) = (&principal.name, &subscription.name);
-        let prefix = if is_stored { "" } else { "jwt:" };
+        let (prefix, why) = match needed_issuer {
+            Some(issuer) => (
+                format!("jwt@{issuer}#"),
+                ", whose JWT consumers must name their issuer because several issuers can read its collection",
+            ),
+            None if is_stored => (String::new(), why),
+            None => ("jwt:".to_owned(), why),
+        };
         let detail = format!(
             "token {token:?} is not a consumer of subscription {name:?}{why}; to let it take jobs, run `borough \
              subscription create {name} --collection {collection} --consumer {prefix}{token}`, with a --consumer \

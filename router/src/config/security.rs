@@ -59,6 +59,15 @@ impl JwtConfig {
     pub(crate) fn audience_claim(&self) -> &str {
         self.audience_claim.as_deref().unwrap_or("aud")
     }
+
+    /// Whether some of its tokens may read all of `collection`.
+    pub(crate) fn can_grant_read(&self, collection: &str) -> bool {
+        self.grants.iter().any(|grant| {
+            !grant.own
+                && grant.rights.iter().any(|right| right == "read")
+                && grant.named_collections().is_none_or(|names| names.iter().any(|name| name == collection))
+        })
+    }
 }
 
 /// Rights for JWTs with certain claims.

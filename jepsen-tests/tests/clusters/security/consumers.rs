@@ -41,12 +41,15 @@ async fn only_consumers_take_events_and_anonymous_grants_can_exclude_feeds() -> 
     for name in ["products", "news"] {
         open.put(&format!("/v1/{name}/1"), &json!({"in": name})).expect(201).await?;
     }
-    let router = router_with(&cluster, &(shared_secret_issuer(cluster.dir())? + READ + GRANTS)).await?;
+    let issuer = shared_secret_issuer(cluster.dir())?;
+    let partner = issuer.replace("'issuer'", "'partner'") + &READ.replace('*', "news");
+    let router = router_with(&cluster, &format!("{partner}{issuer}{READ}{GRANTS}")).await?;
     let routers = Routers { open, guarded: &router.http, admin };
     routers.anonymous_grants_do_not_consume().await?;
     routers.feeds_can_be_closed().await?;
     routers.only_stored_writers_need_no_naming().await?;
-    routers.consumers_are_named().await
+    routers.consumers_are_named().await?;
+    routers.one_of_two_issuers_is_named().await
 }
 
 fn by<'a>(token: Option<&str>, call: Call<'a>) -> Call<'a> {
@@ -156,6 +159,27 @@ impl Routers<'_> {
             change.await
         };
         tokio::try_join!(waiting, changing).map(drop)
+    }
+
+    /// Both issuers can read `news`, but only one can read `products`.
+    async fn one_of_two_issuers_is_named(&self) -> Result<()> {
+        let consumers = "--consumer jwt:robot --consumer jwt@issuer#indexer";
+        self.admin
+            .exits(&format!("subscription create digest --collection news {consumers}"), 0, "not checked")
+            .await?;
+        for (issuer, sub, status) in [
+            ("issuer", "indexer", 200),
+            ("partner", "indexer", 403),
+            ("issuer", "robot", 403),
+            ("partner", "robot", 403),
+        ] {
+            let token = hs256(&json!({"iss": issuer, "role": "worker", "sub": sub}));
+            let pull = self.guarded.post("/v1/news:pull", &json!({"subscription": "digest"}));
+            let answer = by(Some(&token), pull).expect(status).await?.json()?;
+            let step = format!("--consumer jwt@{issuer}#{sub}`");
+            assert_eq!(answer["detail"].to_string().contains(&step), status == 403, "{answer}");
+        }
+        Ok(())
     }
 
     async fn consumers_are_named(&self) -> Result<()> {

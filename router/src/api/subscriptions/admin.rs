@@ -201,8 +201,13 @@ fn consumers(names: Option<&[String]>) -> Result<wire::Consumers, Refusal> {
         if name.starts_with(TOKEN_PREFIX) {
             return Err(invalid(&field, "must be the name of a token, not the token"));
         }
-        if matches!(name.as_str(), "" | "jwt:") || name.len() > CONSUMER_BYTES_MAX {
-            let rule = format!("must be a token's name or jwt:SUB, of at most {CONSUMER_BYTES_MAX} bytes");
+        let is_incomplete = name.strip_prefix("jwt@").is_some_and(|rest| {
+            rest.split_once('#').is_none_or(|(issuer, subject)| issuer.is_empty() || subject.is_empty())
+        });
+        if is_incomplete || matches!(name.as_str(), "" | "jwt:") || name.len() > CONSUMER_BYTES_MAX {
+            let rule = format!(
+                "must be a token's name, jwt:SUB or jwt@ISSUER#SUB, of at most {CONSUMER_BYTES_MAX} bytes"
+            );
             return Err(invalid(&field, &rule).limit(CONSUMER_BYTES_MAX));
         }
     }

@@ -63,6 +63,7 @@ pub async fn bad_input(http: &Http) -> Result<()> {
         (define("consumers", json!(vec!["a"; 33])), 400, "1 to 32"),
         (define("consumers", json!("a")), 400, "sequence"),
         (define("consumers", json!(["a", "jwt:"])), 400, "consumers[1]"),
+        (define("consumers", json!(["jwt@issuer"])), 400, "consumers[0]"),
         (define("consumers", json!(["a".repeat(260)])), 400, "259 bytes"),
         (define("consumers", json!(["bo_secret"])), 400, "not the token"),
         (define("notBefore", json!("")), 400, "field path"),
