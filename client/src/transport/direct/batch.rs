@@ -6,10 +6,10 @@ use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly;
 use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::{BatchKey, ReadKey};
-use borough_proto::problem::FullProblem;
+use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::query::Projection;
 use borough_proto::query::expansion::Expansion;
-use borough_proto::write::batch::Batch;
+use borough_proto::write::batch::{Batch, deletions};
 use borough_proto::write::check_item;
 use borough_proto::{ShardId, wire};
 use futures::future::join_all;
@@ -160,10 +160,21 @@ impl Direct {
         let mut batch = Batch::new(&way.map, &info, writes, key.as_ref().zip(body.as_deref()));
         way.claim(info.id, batch.claim.take()).await?;
         let way = &way;
-        let parts = std::mem::take(&mut batch.parts)
-            .into_iter()
-            .map(|(shard, (positions, units))| async move { (positions, way.write(shard, units).await) });
-        for (positions, answer) in join_all(parts).await {
+        let parts =
+            std::mem::take(&mut batch.parts).into_iter().map(|(shard, (positions, units))| async move {
+                let deletions = deletions(&positions, &units);
+                let answer = way.write(shard, units).await;
+                // This kind promises that nothing was applied.
+                let is_full = answer.as_ref().is_err_and(|error| {
+                    ProblemKind::of(&of_error(error).base) == Some(ProblemKind::CHANGES_FULL)
+                });
+                let mut answers = vec![(positions, answer)];
+                if let Some((positions, units)) = deletions.filter(|_| is_full) {
+                    answers.push((positions, Box::pin(way.write(shard, units)).await));
+                }
+                answers
+            });
+        for (positions, answer) in join_all(parts).await.into_iter().flatten() {
             let replies = answer.map(|answer| answer.body.units).map_err(|error| of_error(&error));
             batch.fill(&way.forwarder.watch().map(), positions, replies);
         }

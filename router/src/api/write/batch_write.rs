@@ -5,8 +5,9 @@ use axum::response::Response;
 use borough_proto::document::etag;
 use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::problem::ProblemKind;
 use borough_proto::wire::CollectionInfo;
-use borough_proto::write::batch::Batch;
+use borough_proto::write::batch::{Batch, deletions};
 use borough_proto::write::status::Item;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
@@ -66,6 +67,7 @@ pub async fn batch_write(
     call.claim(info.id, batch.claim.take()).await?;
     let mut trace = call.trace();
     let writes = std::mem::take(&mut batch.parts).into_iter().map(async |(shard, (positions, units))| {
+        let deletions = deletions(&positions, &units);
         let mut answer =
             exact_expiry::write(units, |units| call.app.forwarder.write(shard, units, call.deadline)).await;
         if let Ok(answer) = &mut answer {
@@ -73,9 +75,15 @@ pub async fn batch_write(
             let ops = answer.body.units.iter_mut().flat_map(|unit| &mut unit.ops);
             ops.for_each(|op| op.document = Bytes::new());
         }
-        (positions, answer)
+        // This kind promises that nothing was applied.
+        let is_full = answer.as_ref().is_err_and(|error| error.kind() == ProblemKind::CHANGES_FULL);
+        let mut answers = vec![(positions, answer)];
+        if let Some((positions, units)) = deletions.filter(|_| is_full) {
+            answers.push((positions, Box::pin(call.app.forwarder.write(shard, units, call.deadline)).await));
+        }
+        answers
     });
-    for (positions, answer) in join_all(writes).await {
+    for (positions, answer) in join_all(writes).await.into_iter().flatten() {
         match &answer {
             Ok(answer) => trace.note_write(answer),
             Err(error) => trace.note_failed(error),

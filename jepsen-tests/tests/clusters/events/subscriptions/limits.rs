@@ -70,13 +70,28 @@ pub async fn refuses(http: &Http) -> Result<()> {
         http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemKind::CHANGES_FULL).await?;
         ops.rotate_left(1);
     }
-    http.delete("/v1/full/a").expect(204).await?;
+    for _ in 0..2 {
+        check_eq!(mixed_batch(http).await?, [204, 503, 503].map(Some));
+    }
     neighbour.add("a", 1).await?;
     check_eq!(queue.backlog("events").await?, 5);
     let items = queue.take(4).await?;
     ensure!(numbers(&items) == [0, 1, 2, 3].map(large), "events were lost");
     queue.acknowledge(&items).await?;
-    queue.add("a", 1).await
+    queue.add("a", 1).await?;
+    // The first deletion is not repeated, so the put finds a document to replace.
+    check_eq!(mixed_batch(http).await?, [204, 200, 204].map(Some));
+    Ok(())
+}
+
+/// The statuses of a deletion, a put and a deletion of one document, always under the same idempotency key.
+async fn mixed_batch(http: &Http) -> Result<Vec<Option<u64>>> {
+    let delete = json!({"delete": {"id": "a"}});
+    let writes = json!({"writes": [delete, {"put": {"id": "a", "document": {"n": 9}}}, delete]});
+    let call = http.post("/v1/full:batchWrite", &writes).header("idempotency-key", "mixed");
+    let answer = call.expect(200).await?.json()?;
+    let items = answer.get("items").and_then(serde_json::Value::as_array).context("items")?;
+    Ok(items.iter().map(|item| item.get("status").and_then(serde_json::Value::as_u64)).collect())
 }
 
 pub async fn removals(http: &Http) -> Result<()> {

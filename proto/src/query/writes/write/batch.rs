@@ -1,6 +1,6 @@
 //! `:batchWrite`. The writes of each shard travel in one command, in request order, and each has its own result.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -103,6 +103,27 @@ impl BatchOp {
 
 /// The writes for one shard, and their positions in the batch.
 pub type Part = (Vec<usize>, Vec<wire::Unit>);
+
+/// What to send again if a full backlog refuses a part that mixes deletions with other writes. The units keep their
+/// idempotency keys. A deletion that follows another write to its id is left out, since a retry would reverse their order.
+pub fn deletions(positions: &[usize], units: &[wire::Unit]) -> Option<Part> {
+    let deletes = |unit: &wire::Unit| only_delete(unit.ops.iter());
+    if units.iter().all(deletes) || !units.iter().any(deletes) {
+        return None;
+    }
+    let mut written = BTreeSet::new();
+    let mut part: Part = (Vec::new(), Vec::new());
+    for (&position, unit) in positions.iter().zip(units) {
+        let id = unit.ops.first().map(|op| op.id.as_str());
+        if !deletes(unit) {
+            written.insert(id);
+        } else if !written.contains(&id) {
+            part.0.push(position);
+            part.1.push(unit.clone());
+        }
+    }
+    (!part.0.is_empty()).then_some(part)
+}
 
 /// A batch on its way. Send the claim, if there is one, then each part, and [`fill`](Self::fill) in the replies.
 #[derive(Debug)]
