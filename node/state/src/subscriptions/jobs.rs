@@ -122,8 +122,7 @@ impl Queues {
         let own = self.all().filter(move |queue| queue.info.collection == collection && !queue.removed);
         own.filter_map(move |queue| {
             let path = queue.info.not_before.as_deref()?;
-            let time = Time::parse_or_unix_in_format(&job::field_text(document, path)?, format);
-            time.is_none().then_some((&queue.info, path))
+            job::is_unreadable(document, path, format).then_some((&queue.info, path))
         })
     }
 }
@@ -143,9 +142,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let new = Source { id: &op.id, sort: op.sort.as_deref(), flags: new.flags, body: &new.body };
         let old = old.map(|old| Source { flags: old.flags, body: &old.body, ..new });
         for (info, path) in self.shard.queues.unable_to_schedule(op.collection, new, self.header.format) {
-            if info.delivers(kind)
-                || old.and_then(|old| job::field_text(old, path)) != job::field_text(new, path)
-            {
+            let is_unchanged = old.is_some_and(|old| {
+                job::is_unreadable(old, path, self.header.format)
+                    && job::field_text(old, path) == job::field_text(new, path)
+            });
+            if info.delivers(kind) || !is_unchanged {
                 let hint = Some(Box::new(wire::Hint::unreadable_time(&info.name, path)));
                 return Err(wire::OpReply { hint, ..status(wire::OpStatus::BadValue) }.into());
             }

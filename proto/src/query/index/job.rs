@@ -24,6 +24,28 @@ pub fn field_text<'a>(document: Source<'a>, path: &str) -> Option<Cow<'a, str>> 
     }
 }
 
+/// Whether `path` holds something other than a time or null, or leads through a value of the wrong type.
+pub fn is_unreadable(document: Source<'_>, path: &str, format: u32) -> bool {
+    match field_text(document, path) {
+        Some(text) => {
+            Time::parse_or_unix_in_format(&text, format).is_none() || is_date_in_digits(&text, format)
+        }
+        None => matches!(find(document.body, path), Found::NoObject),
+    }
+}
+
+/// Whether `text` is `YYYYMMDDhhmm`, perhaps with seconds and milliseconds. As Unix time, it would be before 2002 or
+/// centuries away.
+fn is_date_in_digits(text: &str, format: u32) -> bool {
+    let text = text.trim_ascii();
+    if !matches!(text.len(), 12 | 14 | 17) || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return false;
+    }
+    let [century, year, month, day, hour, minute] =
+        [0_usize, 2, 4, 6, 8, 10].map(|at| text.get(at..at + 2).unwrap_or_default());
+    Time::parse_in_format(&format!("{century}{year}-{month}-{day}T{hour}:{minute}:00Z"), format).is_some()
+}
+
 /// The time in the field at `path` as data format 3 reads it, in Unix milliseconds. `None` if it is missing or no
 /// RFC 3339 time.
 pub fn due_ms(document: Source<'_>, path: &str) -> Option<u64> {

@@ -473,6 +473,11 @@ fn a_write_with_an_unreadable_time_is_refused_unless_it_leaves_an_old_one_and_st
         (put("a", r#"{"runAt":"2099-03-01 09:00 CET"}"#), true),
         (put("a", r#"{"runAt":"2031-02-30T09:00:00Z"}"#), true),
         (put("a", r#"{"runAt":60}"#), true),
+        (put("a", r#"{"runAt":"209903010900"}"#), true),
+        (put("a", r#"{"runAt":20990301090000}"#), true),
+        (put("a", r#"{"runAt":2099030109000}"#), false),
+        (put("a", r#"{"runAt":253402300799}"#), false),
+        (delete("a"), false),
         (job("a", 50), false),
         (merge("a", r#"{"runAt":"03/01/2031"}"#), true),
         (put("b", r#"{"runAt":null}"#), false),
@@ -487,6 +492,18 @@ fn a_write_with_an_unreadable_time_is_refused_unless_it_leaves_an_old_one_and_st
     }
     assert_eq!(world.work_at(49).len(), 2);
     assert_eq!(world.work_at(50), ["a"]);
+
+    world.redefine(|info| info.not_before = Some("when.at".to_owned()));
+    for (op, is_refused) in [
+        (put("d", r#"{"when":"2099-01-01T00:00:00Z"}"#), true),
+        (put("d", r#"{"when":[{"at":"2099-01-01T00:00:00Z"}]}"#), true),
+        (put("d", r#"{"when":null}"#), false),
+        (merge("d", r#"{"when":"2099-01-01T00:00:00Z"}"#), true),
+        (put("e", r#"{"when":{"at":null}}"#), false),
+    ] {
+        let reply = world.apply(command(0, vec![unit(vec![op.clone()])])).units.remove(0).ops.remove(0);
+        assert_eq!(reply.succeeded(), !is_refused, "{op:?}");
+    }
 }
 
 #[test]
