@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use borough_client::{Client, Error, Etag, ItemKey, Json, ProblemKind};
+use borough_client::{BatchGet, Client, Error, Etag, ItemKey, Json, ProblemKind};
 use borough_proto::backoff::Backoff;
 use borough_proto::http_api::Record;
 use tokio::sync::Semaphore;
@@ -81,6 +81,8 @@ enum Action {
     Write,
     /// Compare with the document that has refused the write.
     Compare,
+    /// Read the version of a document whose expiry time is to be corrected, and then compare again.
+    ReadVersion,
     Verify,
     Read,
 }
@@ -148,6 +150,10 @@ impl<'a> Sender<'a> {
                     let _room = COMPARED.acquire_many(pending.len() as u32).await?;
                     self.read(&mut pending).await
                 }
+                Action::ReadVersion => {
+                    let _room = COMPARED.acquire_many(pending.len() as u32).await?;
+                    self.read_versions(&mut pending).await
+                }
                 Action::Verify => self.verify(&pending).await,
                 Action::Read => self.read(&mut pending).await,
             };
@@ -201,6 +207,7 @@ impl<'a> Sender<'a> {
     fn settle(&self, task: &mut Task<'_>, result: Result<Status, Error>) -> Option<Error> {
         match result {
             Ok(_) if task.action == Action::Compare => self.settle_comparison(task),
+            Ok(_) if task.action == Action::ReadVersion => task.action = Action::Compare,
             Ok(status) => task.status = Some(status),
             Err(error) if is_transient(&error) || is_collection_full(&error) => return Some(error),
             Err(Error::AlreadyExists { current, .. }) => match self.existing {
@@ -245,6 +252,7 @@ impl<'a> Sender<'a> {
             (Status::Different(_), Some(version)) if has_drifted => {
                 (task.action, task.condition) = (Action::Write, Condition::Version(version));
             }
+            (Status::Different(_), None) if has_drifted => task.action = Action::ReadVersion,
             (Status::Different(difference), _) => {
                 let reason = format!("{difference} in the collection or in an earlier row; {REMEDY}");
                 task.status = Some(if restore { Status::Rejected(reason) } else { Status::Conflict(reason) });
@@ -290,16 +298,29 @@ impl<'a> Sender<'a> {
         Ok(results)
     }
 
+    async fn read_versions(&self, tasks: &mut [&mut Task<'_>]) -> Results {
+        let request = self.batch_get(tasks);
+        let mut results = Vec::new();
+        for (found, task) in request.await?.into_iter().zip(tasks.iter_mut()) {
+            let version = found.map(|found| found.map(|document| document.etag));
+            results.push(version.map(|version| task.version = version).map(|()| Status::Valid));
+        }
+        Ok(results)
+    }
+
     async fn records(&self, tasks: &[&mut Task<'_>]) -> Result<Vec<Result<Option<Record>, Error>>, Error> {
+        self.batch_get(tasks).records().await
+    }
+
+    fn batch_get(&self, tasks: &[&mut Task<'_>]) -> BatchGet<Json> {
         let Destination { name, options, .. } = self.destination;
         let items = || tasks.iter().map(|task| task.item);
-        let request = if options.sort_key {
+        if options.sort_key {
             let keys = items().map(|item| (&item.id, item.sort.as_deref().unwrap_or_default()));
             self.client.sorted::<Json>(name).batch_get(keys)
         } else {
             self.client.raw(name).batch_get(items().map(|item| &item.id))
-        };
-        request.records().await
+        }
     }
 }
 
