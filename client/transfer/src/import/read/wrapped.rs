@@ -15,6 +15,8 @@ enum Shape {
     /// Each member's name is an id. `own_ids` says that some documents have another value in their field `id`.
     Keyed {
         own_ids: bool,
+        /// Whether some members are not documents, such as a count or the null of a deleted one.
+        mixed: bool,
     },
 }
 
@@ -22,17 +24,21 @@ enum Shape {
 pub fn advice(json: &str) -> Option<String> {
     let (path, shape) = documents_in(json, DEPTH_MAX)?;
     let path = path.replace('\'', r"'\''");
-    let entries = if path.is_empty() { "to_entries[]".to_owned() } else { format!("{path} | to_entries[]") };
+    let mut entries =
+        if path.is_empty() { "to_entries[]".to_owned() } else { format!("{path} | to_entries[]") };
+    if matches!(shape, Shape::Keyed { mixed: true, .. }) {
+        entries.push_str(" | select(.value | objects)");
+    }
     Some(match shape {
         Shape::Array => {
             let path = if path.is_empty() { "." } else { &path };
             format!("the input seems to wrap the documents: extract them with `jq -c '{path}[]'`")
         }
-        Shape::Keyed { own_ids: false } => format!(
+        Shape::Keyed { own_ids: false, .. } => format!(
             "the input seems to be an object keyed by id: extract the documents with \
              `jq -c '{entries} | {{id: .key}} + .value'`, and import them without --generate-ids"
         ),
-        Shape::Keyed { own_ids: true } => format!(
+        Shape::Keyed { own_ids: true, .. } => format!(
             "the input seems to be an object keyed by id: extract the documents with \
              `jq -c '{entries} | {{_key: .key}} + .value'`, and import them with `--id _key --rename-id ownId`"
         ),
@@ -49,18 +55,24 @@ fn documents_in(json: &str, depth: usize) -> Option<(String, Shape)> {
     let inner =
         (depth > 0 && 2 * largest.len() > json.len()).then(|| documents_in(largest, depth - 1)).flatten();
     let inner = inner.map(|(rest, shape)| (format!(".{}{rest}", quote(name)), shape));
-    let documents: Result<Vec<_>, _> = members.iter().map(|(_, value)| Members::parse(value)).collect();
-    let Ok(documents) = documents else { return inner };
-    let [first, second, ..] = documents.as_slice() else { return inner };
+    let (mut documents, mut document_bytes, mut others) = (Vec::new(), 0_usize, 0_usize);
+    for (key, value) in &members {
+        if let Ok(document) = Members::parse(value) {
+            documents.push((key, document));
+            document_bytes += key.len() + value.len();
+        } else if value != "null" {
+            others += 1;
+        }
+    }
+    let [(_, first), (_, second), ..] = documents.as_slice() else { return inner };
     // One of several documents that share a field may be the largest only because of its own contents.
     let are_alike = first.0.iter().any(|(field, _)| second.get(field).is_some());
-    if inner.is_some() && !are_alike {
+    let prevail = documents.len() > others || (are_alike && 2 * document_bytes > json.len());
+    if !prevail || (inner.is_some() && (others > 0 || !are_alike)) {
         return inner;
     }
     let differs = |key: &str, id: &str| id != key && id != quote(key);
-    let own_ids = members
-        .iter()
-        .zip(&documents)
-        .any(|((key, _), document)| document.get("id").is_some_and(|id| differs(key, id)));
-    Some((String::new(), Shape::Keyed { own_ids }))
+    let own_ids =
+        documents.iter().any(|(key, document)| document.get("id").is_some_and(|id| differs(key, id)));
+    Some((String::new(), Shape::Keyed { own_ids, mixed: documents.len() < members.len() }))
 }

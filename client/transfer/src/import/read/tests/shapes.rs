@@ -44,6 +44,12 @@ fn wrapped_documents_get_advice_that_keeps_their_ids() {
         (format!(r#"{{"notes":{keyed}}}"#), r#"'."notes" | to_entries[] | {id: .key} + .value'"#),
         (format!(r#"{{"a":{{"n":{rows}}},"b":{{"n":[]}}}}"#), "'to_entries[] | {id: .key} + .value'"),
         (r#"{"a":{"id":1},"b":{"id":2}}"#.to_owned(), "--id _key --rename-id"),
+        (r#"{"u1":{"name":"A"},"u2":{"name":"B"},"u3":null}"#.to_owned(), "select(.value | objects)"),
+        (r#"{"u1":{"name":"A"},"u2":{"name":"B"},"count":2}"#.to_owned(), "select(.value | objects)"),
+        (
+            format!(r#"{{"took":1,"_shards":{{"total":1}},"hits":{{"total":2,"hits":{rows}}}}}"#),
+            r#"'."hits"."hits"[]'"#,
+        ),
     ] {
         assert!(failure(&text, "--generate-ids").contains(advice), "{text}");
         assert!(findings(&text, &arguments("c -")).1.concat().contains(advice), "{text}");
