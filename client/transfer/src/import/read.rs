@@ -1,4 +1,4 @@
-//! Turns input of any supported format into windows of rows. It never touches the network.
+//! Turns input of any supported format into windows of rows. Only the [`Schema`] touches the network.
 //!
 //! [`decode`] yields UTF-8 and [`detect`] picks the format. Its reader cuts out one JSON text per row, [`fields`] finds
 //! the key in it, and the [`sink`] collects the rows. A bad row is rejected and reading continues. Damage that hides

@@ -16,7 +16,7 @@ use super::sink::Sink;
 use super::{escapes, first_row, numbers};
 use crate::cli::{ColumnType, DecimalMark, ImportArgs};
 use crate::import::rows::{counted, excerpt};
-use crate::import::schema::Schema;
+use crate::import::schema::{Schema, prevailing};
 
 /// A column's type is inferred from this much of the table.
 const SAMPLE_ROWS: usize = 1000;
@@ -198,20 +198,41 @@ impl Table {
             let path = if name.contains('.') { format!(".[{}]", quote(name)) } else { name.to_owned() };
             if let Some(&kind) = schema.indexed.get(&path) {
                 (column.kind, column.source) = (kind, Source::Index);
-            } else if let Some(kind) = schema.stored.get(name).copied().flatten() {
-                (column.kind, column.is_stored) = (kind, true);
             }
         }
         for (name, kind) in &args.columns {
             let column = table.column(name, "--columns")?.1;
             (column.kind, column.source) = (*kind, Source::Flag);
         }
+        table.take_stored_types(args, schema)?;
         for column in
             table.columns.iter().filter(|column| column.source != Source::Flag && column.role != Role::Key)
         {
             check_name(column, args, schema)?;
         }
         Ok(table)
+    }
+
+    /// Gives the columns that have no type yet that of the stored documents.
+    fn take_stored_types(&mut self, args: &ImportArgs, schema: &Schema) -> Result<()> {
+        let data = self
+            .columns
+            .iter()
+            .filter(|column| column.source == Source::Pending && column.role == Role::Data);
+        let stored = schema.stored_types(data.map(|column| field_name(column, args).to_owned()).collect())?;
+        for column in self.columns.iter_mut().filter(|column| column.source == Source::Pending) {
+            let Some(kinds) = stored.get(field_name(column, args)) else { continue };
+            if let Some(kind) = prevailing(kinds) {
+                (column.kind, column.is_stored) = (kind, true);
+            } else if column.role == Role::Data {
+                bail!(
+                    "column `{}` has several types in the stored documents: choose one, as in `--columns {}`",
+                    excerpt(&column.name),
+                    column.describe_as(ColumnType::Text)
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Fails if the header looks like one of the rows below it.

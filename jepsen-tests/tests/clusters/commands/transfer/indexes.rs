@@ -31,6 +31,15 @@ pub async fn types(http: &Http) -> Result<()> {
         Some(json!({"id": 2, "zip": "10001", "open": true, "floor": "1"}))
     );
     borough(http, "import shops - --verify", rows, 1).await?.says("1 equal")?;
+
+    // Too few documents have the field for a sample to show it.
+    let row = |id: u32| format!("{id},{}\n", if [700, 800, 900].contains(&id) { "02134" } else { "" });
+    let rows: String = (1..1000).map(row).collect();
+    borough(http, "import sparse -", &format!("id,zip\n{rows}"), 0).await?;
+    borough(http, "import sparse -", "id,zip,floor\n2000,10001,1\n", 0).await?;
+    check_eq!(http.document("/v1/sparse/2000").await?, Some(json!({"id": 2000, "zip": "10001", "floor": 1})));
+    http.put("/v1/sparse/2001", &json!({"zip": 5})).expect(201).await?;
+    borough(http, "import sparse -", "id,zip\n2002,10001\n", 1).await?.says("--columns zip:text")?;
     Ok(())
 }
 

@@ -159,7 +159,10 @@ fn indexes_and_stored_documents_decide_types() {
     check_in(&schema, &table(&["10001"]), "", r#""10001""#, "");
     check_in(&schema, &table(&["1,5"]), "--decimal comma", "", "can be text or a number");
     schema.add_stored(r#"{"v":true}"#);
-    check_in(&schema, &table(&["10001"]), "", "10001", "");
+    check_in(&schema, &table(&["10001"]), "", "", "--columns v:text");
+    check_in(&schema, &table(&["10001"]), "--columns v:number", "10001", "");
+    (0..8).for_each(|_| schema.add_stored(r#"{"v":"02134"}"#));
+    check_in(&schema, &table(&["10001"]), "", r#""10001""#, "");
     schema = Schema::default();
     schema.add_stored(r#"{"v":10001}"#);
     check_in(&schema, &table(&["02134", "7"]), "", "7", "comes from stored documents");
