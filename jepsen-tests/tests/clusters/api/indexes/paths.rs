@@ -19,6 +19,7 @@ pub async fn run(http: &Http) -> Result<()> {
     cases.run("misread paths in queries", queries(http)).await;
     cases.run("first-day mistakes are refused or get a warning", first_day(http)).await;
     cases.run("a mistake widens no write by filter", guarded_writes(http)).await;
+    cases.run("a mistyped key, element or list value widens no write", mistyped_writes(http)).await;
     cases.run("a mistaken type is refused on every route", mistyped(http)).await;
     cases.run("definitions get the warnings of queries", doubted_definitions(http)).await;
     cases.run("misread paths in writes", writes(http)).await;
@@ -260,6 +261,66 @@ async fn guarded_writes(http: &Http) -> Result<()> {
     shows(delete(&expired), ProblemType::BadParameter, "the year first").await?;
     expired["pageToken"] = page["nextPageToken"].clone();
     shows(delete(&expired), ProblemType::BadParameter, "the year first").await
+}
+
+/// Checks the number of documents that a deletion finds, or a part of its refusal.
+async fn selects(http: &Http, path: &str, filter: &str, expected: Result<usize, &str>) -> Result<()> {
+    let keys = json!({"filter": filter, "scan": true, "fields": []});
+    let call = http.post(path, &keys).header("prefer", "any-order, deletion");
+    match expected {
+        Ok(count) => {
+            let page = call.expect(200).await?.json()?;
+            check_eq!(members(&page, "id").len(), count, "{filter}");
+            Ok(())
+        }
+        Err(advice) => shows(call, ProblemType::BadParameter, advice).await,
+    }
+}
+
+async fn mistyped_writes(http: &Http) -> Result<()> {
+    http.create_collection("marks", &json!({"sortKey": true})).await?;
+    let by_age = json!({"fields": [{"field": "age", "type": "number"}], "scope": "partition"});
+    jepsen_tests::cluster::indexes::create(http, "marks", "byAge", &by_age).await?;
+    for n in 1..=3 {
+        let mark =
+            json!({"n": n, "age": n, "ok": n == 1, "t": [0, n], "g": [n.to_string()], "l": [{"q": n}]});
+        http.put(&format!("/v1/marks/7/{n}"), &mark).expect(201).await?;
+    }
+    selects(http, "/v1/marks:query", "id != 7", Err(r#"as "7""#)).await?;
+    for (filter, expected) in [
+        ("sort != 1", Err(r#"as "1""#)),
+        ("sort NOT IN (1, 2)", Err(r#"as "1""#)),
+        ("sort = 1", Err(r#"as "1""#)),
+        ("sort > 1", Err("in quotes")),
+        (r#"NOT t:"1""#, Err("as 1")),
+        (r#"NOT t:"x""#, Err("is no string")),
+        ("NOT g:1", Err(r#"as "1""#)),
+        (r#"NOT .l[].q:"1""#, Err("as 1")),
+        (r#".l[0].q != "1""#, Err("as 1")),
+        (r#"n NOT IN (1, "2")"#, Err("as 2")),
+        (r#"n NOT IN (1, "1", "2")"#, Err("as 2")),
+        (r#"n != 1 AND n != "2""#, Err("as 2")),
+        (r#"ok != false AND ok != "true""#, Err("as true")),
+        (r#"age != 1 AND age != "2""#, Err("as 2")),
+        (r#"age IN ("3", 30)"#, Err("as 3")),
+        (r#"sort != "1""#, Ok(2)),
+        (r#"sort NOT IN (1, "1")"#, Ok(2)),
+        (r#"NOT t:1 AND NOT g:"2" AND NOT .l[].q:9"#, Ok(1)),
+        (r#"NOT t:1 AND NOT t:"1""#, Ok(2)),
+        ("t != 1 AND NOT t:1", Ok(2)),
+        (r#"n != 3 AND n != "3""#, Ok(2)),
+        (r#"age NOT IN (3, "3", "none")"#, Ok(2)),
+        (r#"age IN (3, "3")"#, Ok(1)),
+        (r#"age IN (3, "none")"#, Ok(1)),
+    ] {
+        selects(http, "/v1/marks/7:query", filter, expected).await?;
+    }
+    judged(http, "/v1/marks/7:query", &json!({"filter": "sort = 1"}), Refused(r#"as "1""#)).await?;
+    // These items store their sort keys as numbers.
+    for n in 1..=2 {
+        http.put(&format!("/v1/marks/8/{n}"), &json!({"sort": n})).expect(201).await?;
+    }
+    selects(http, "/v1/marks/8:query", "sort != 1", Ok(1)).await
 }
 
 async fn mistyped(http: &Http) -> Result<()> {

@@ -13,20 +13,26 @@
 //!
 //! `exchange/reader/select/paths.rs` runs those filters, and then warns or refuses.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 
 use super::scope::Scope;
 use super::{guard, proofs};
+use crate::decimal::Decimal;
 use crate::http_api::FieldType;
 use crate::query::arrays::is_has;
 use crate::query::expression::{Node, Test};
 use crate::query::filter::Operator;
+use crate::query::path::{has_each, parsable};
 use crate::query::value::Value;
 use crate::query::{Expression, spelling};
 use crate::wire::FieldKind;
 
 /// Only this many values of an `IN` list are tried with another type.
 const VALUES_MAX: usize = 20;
+/// The types that a filter's values can have.
+const KINDS: [FieldKind; 3] = [FieldKind::String, FieldKind::Number, FieldKind::Boolean];
 /// A longer pattern is taken as intended.
 const PATTERN_BYTES_MAX: usize = 60;
 /// What globs and regular expressions give a meaning, and `LIKE` does not.
@@ -47,21 +53,27 @@ pub(crate) struct Doubt {
     pub detail: String,
     /// The comparison is negated, so the mistake makes the filter match more.
     pub is_negated: bool,
+    /// It is about the elements of an array, whose type the query does not observe.
+    pub is_element: bool,
 }
 
-/// One test of a filter, which only values of one type can pass.
-struct Comparison<'a> {
-    path: &'a str,
-    test: &'a Test,
-    kind: FieldKind,
+/// The part of one test of a filter that only values of one type can pass.
+pub(super) struct Comparison<'a> {
+    pub path: &'a str,
+    pub test: &'a Test,
+    pub kind: FieldKind,
+    /// Those that the filter does not also spell with another type.
+    pub values: Vec<&'a Value<'static>>,
+    /// The filter allows for another type or shape, so only a value that has another spelling can be a mistake.
+    pub has_alternative: bool,
     is_negated: bool,
 }
 
 /// What a comparison may have been meant to find.
 struct Alternative {
-    /// A filter without its field, such as `IS number`.
-    test: String,
-    /// The message, if a document passes that test.
+    /// A filter, such as `age IS number`.
+    meant: String,
+    /// The message, if a document meets that filter.
     detail: String,
 }
 
@@ -75,78 +87,135 @@ pub(super) fn of(scope: &Scope<'_>, filter: &Expression) -> Vec<Doubt> {
             continue;
         }
         let Some(field) = filter.fields.get(position) else { continue };
-        let Some(kind) = kind_of(test) else { continue };
-        let comparison = Comparison { path: field.path.as_str(), test, kind, is_negated };
-        doubts.extend(comparison.wildcard_doubt());
-        let path = comparison.path;
-        if proofs::definitions(scope, path).next().is_none() && !allows_other_types(filter, path, test) {
+        let path = field.path.as_str();
+        doubts.extend(wildcard_doubt(path, test, is_negated));
+        if proofs::definitions(scope, path).next().is_none() {
             let widens_write = is_negated && guard::is_write(request) && !guard::changes(request, path);
-            doubts.extend(comparison.type_doubts(widens_write));
+            for comparison in comparisons(scope, filter, path, test, is_negated) {
+                doubts.extend(comparison.type_doubts(widens_write));
+            }
         }
     }
     doubts
 }
 
-/// Whether another type than `test` expects at `path` would be no surprise. A key compares as a string and as a number,
-/// and a filter that tests the field for its type, or offers an alternative for another, knows what it holds.
-pub(super) fn allows_other_types(filter: &Expression, path: &str, test: &Test) -> bool {
+/// The parts of `test` that are mistakes if the field at `path` never has their type.
+///
+/// A filter that tests the field for its type knows what it holds. So does one that spells a value in two ways, as in
+/// `IN (3, "3")`. But `NOT IN (1, "2")` still has to exclude the number 2.
+pub(super) fn comparisons<'a>(
+    scope: &Scope<'_>,
+    filter: &'a Expression,
+    path: &'a str,
+    test: &'a Test,
+    is_negated: bool,
+) -> Vec<Comparison<'a>> {
     let is_own = |term: &&Node| matches!(term, Node::Test(_, own) if std::ptr::eq(own, test));
-    let is_bound = |test: &Test| matches!(test, Test::Compare(operator, _) if *operator != Operator::Equal);
-    let is_alternative = |other: &Test| {
-        let differs = match other {
-            Test::Has(value) if is_has(test) => !matches!(test, Test::Has(own) if own.kind() == value.kind()),
-            _ if is_has(other) => !is_has(test),
-            _ => kind_of(other).is_some_and(|kind| Some(kind) != kind_of(test)),
+    let is_required = filter.root.terms().iter().any(is_own);
+    // The tests that may stand in for this one, and itself.
+    let mut peers: Vec<&Test> = vec![test];
+    for (position, other, other_is_negated) in filter.signed_tests() {
+        if filter.fields.get(position).is_none_or(|field| field.path != path) {
+            continue;
+        }
+        if matches!(other, Test::Is(_)) {
+            return Vec::new();
+        }
+        if !is_required && other_is_negated == is_negated && is_bound(other) == is_bound(test) {
+            peers.push(other);
+        }
+    }
+    let has_other_shape = peers.iter().any(|other| is_has(other) != is_has(test));
+    let mut parts = Vec::new();
+    for kind in KINDS {
+        if !expects(test, kind) || suits_key(scope, path, kind) {
+            continue;
+        }
+        let listed = peers.iter().copied().flat_map(values);
+        let others: BTreeSet<_> =
+            listed.filter(|value| value.kind() != Some(kind)).filter_map(meaning).collect();
+        let is_repeated = |value: &Value<'static>| {
+            !others.is_empty() && meaning(value).is_some_and(|own| others.contains(&own))
         };
-        differs && is_bound(other) == is_bound(test) && !filter.root.terms().iter().any(is_own)
-    };
-    let allows = |other: &Test| matches!(other, Test::Is(_)) || is_alternative(other);
-    matches!(path, "id" | "sort")
-        || filter.tests().into_iter().any(|(own, other)| own == path && allows(other))
+        let mut own: Vec<_> = values(test).filter(|value| value.kind() == Some(kind)).collect();
+        let has_other_kind =
+            KINDS.into_iter().any(|other| other != kind && peers.iter().any(|peer| expects(peer, other)));
+        let has_alternative = has_other_shape
+            || (has_other_kind && (!is_negated || is_bound(test)))
+            || peers
+                .iter()
+                .copied()
+                .flat_map(values)
+                .any(|value| value.kind() == Some(kind) && is_repeated(value));
+        if has_alternative {
+            // Each type has bounds of its own, but a quoted number must not widen the filter.
+            let may_be_mistyped = !is_bound(test) || (is_negated && kind == FieldKind::String);
+            own.retain(|value| may_be_mistyped && !is_repeated(value) && requoted(value).is_some());
+        }
+        if !has_alternative || !own.is_empty() {
+            parts.push(Comparison { path, test, kind, values: own, has_alternative, is_negated });
+        }
+    }
+    parts
+}
+
+/// Every key compares as a string, and the id of an unsorted collection also as a number.
+fn suits_key(scope: &Scope<'_>, path: &str, kind: FieldKind) -> bool {
+    if scope.collection.sort_key {
+        matches!(path, "id" | "sort") && kind == FieldKind::String
+    } else {
+        path == "id" && kind != FieldKind::Boolean
+    }
+}
+
+/// For a pattern without `%` that looks like a glob or a regular expression.
+fn wildcard_doubt(path: &str, test: &Test, is_negated: bool) -> Option<Doubt> {
+    let Test::Like(pattern) = test else { return None };
+    let source = pattern.source.as_str();
+    // Whoever writes `%` or an escape knows the syntax of `LIKE`.
+    if source.contains(['%', '\\']) || source.len() > PATTERN_BYTES_MAX {
+        return None;
+    }
+    let wildcard = source.chars().find(|next| FOREIGN_WILDCARDS.contains(next))?;
+    let corrected = spelling::with_wildcards(source);
+    if corrected == source {
+        return None;
+    }
+    let field = json!(path);
+    let corrected = json!(corrected);
+    Some(Doubt {
+        path: path.to_owned(),
+        expected: None,
+        written: format!(r#"{field} LIKE "%{wildcard}%""#),
+        meant: format!("{field} LIKE {corrected}"),
+        detail: format!(
+            r"{wildcard} is no wildcard; write the pattern as {corrected}, or \\{wildcard} to match it"
+        ),
+        is_negated,
+        is_element: false,
+    })
 }
 
 impl Comparison<'_> {
-    /// For a pattern without `%` that looks like a glob or a regular expression.
-    fn wildcard_doubt(&self) -> Option<Doubt> {
-        let Test::Like(pattern) = self.test else { return None };
-        let source = pattern.source.as_str();
-        // Whoever writes `%` or an escape knows the syntax of `LIKE`.
-        if source.contains(['%', '\\']) || source.len() > PATTERN_BYTES_MAX {
-            return None;
-        }
-        let wildcard = source.chars().find(|next| FOREIGN_WILDCARDS.contains(next))?;
-        let corrected = spelling::with_wildcards(source);
-        if corrected == source {
-            return None;
-        }
-        let field = json!(self.path);
-        let corrected = json!(corrected);
-        Some(Doubt {
-            path: self.path.to_owned(),
-            expected: None,
-            written: format!(r#"{field} LIKE "%{wildcard}%""#),
-            meant: format!("{field} LIKE {corrected}"),
-            detail: format!(
-                r"{wildcard} is no wildcard; write the pattern as {corrected}, or \\{wildcard} to match it"
-            ),
-            is_negated: self.is_negated,
-        })
-    }
-
     /// One for each other type that the field may have. A test such as `active != "yes"` suggests none, but still must
     /// not let a write change every document.
     fn type_doubts(&self, widens_write: bool) -> Vec<Doubt> {
-        let (field, kind) = (json!(self.path), FieldType::from(self.kind));
+        let (field, kind, is_element) = (self.sampled(), FieldType::from(self.kind), is_has(self.test));
+        let written = || match self.values.first().filter(|_| is_element).and_then(|value| json_of(value)) {
+            Some(element) => format!("{field} IS {kind} OR {}:{element}", json!(self.path)),
+            None => format!("{field} IS {kind}"),
+        };
         let doubt = |alternative: Alternative| Doubt {
             path: self.path.to_owned(),
             expected: Some(self.kind),
-            written: format!("{field} IS {kind}"),
-            meant: format!("{field} {}", alternative.test),
+            written: written(),
+            meant: alternative.meant,
             detail: alternative.detail,
             is_negated: self.is_negated,
+            is_element,
         };
-        let any_other = widens_write.then(|| Alternative {
-            test: "!= null".to_owned(),
+        let any_other = (widens_write && !self.has_alternative).then(|| Alternative {
+            meant: format!("{field} != null"),
             detail: format!(
                 "{:?} is no {kind} in the documents; compare it with a value of their type",
                 self.path
@@ -155,14 +224,29 @@ impl Comparison<'_> {
         self.alternatives().into_iter().chain(any_other).map(doubt).collect()
     }
 
+    /// The field whose type tells, in quotes. No filter asks for the type of any element, so the first stands for all.
+    fn sampled(&self) -> String {
+        let path = if !is_has(self.test) {
+            self.path.to_owned()
+        } else if has_each(self.path) {
+            self.path.replace("[]", "[0]")
+        } else {
+            format!(".{}[0]", parsable(self.path).trim_start_matches('.'))
+        };
+        json!(path).to_string()
+    }
+
     fn alternatives(&self) -> Vec<Alternative> {
         let stored_as = |kind: &str, advice: &str| {
             let detail = format!("{:?} is a {kind} in the documents; {advice}", self.path);
-            vec![Alternative { test: format!("IS {kind}"), detail }]
+            vec![Alternative { meant: format!("{} IS {kind}", self.sampled()), detail }]
         };
         match self.test {
-            Test::Compare(Operator::Equal, _) | Test::In(_) => {
+            Test::Compare(Operator::Equal, _) | Test::In(_) | Test::Has(_) => {
                 self.with_values(requoted).into_iter().chain(self.with_values(as_flag)).collect()
+            }
+            Test::Compare(_, Value::Number(_)) if matches!(self.path, "id" | "sort") => {
+                stored_as("string", "store numbers there, or write the bound in quotes to compare text")
             }
             Test::Compare(_, Value::Number(_)) => stored_as(
                 "string",
@@ -182,16 +266,23 @@ impl Comparison<'_> {
             Test::Like(pattern) if pattern.source.trim_matches('%').parse::<u64>().is_ok() => {
                 stored_as("number", "LIKE reads only strings, so compare it with =, < or >")
             }
-            Test::Compare(..) | Test::Has(_) | Test::Like(_) | Test::Is(_) => Vec::new(),
+            Test::Compare(..) | Test::Like(_) | Test::Is(_) => Vec::new(),
         }
     }
 
     /// The same equality, with its values converted to another type. `None` if `convert` takes none of them.
     fn with_values(&self, convert: fn(&Value<'_>) -> Option<String>) -> Option<Alternative> {
-        let converted: Vec<String> = values(self.test).take(VALUES_MAX).filter_map(convert).collect();
+        let converted: Vec<String> =
+            self.values.iter().copied().filter_map(convert).take(VALUES_MAX).collect();
         let first = converted.first()?;
+        let field = json!(self.path);
+        let meant = if is_has(self.test) {
+            format!("{field}:{first}")
+        } else {
+            format!("{field} IN ({})", converted.join(", "))
+        };
         Some(Alternative {
-            test: format!("IN ({})", converted.join(", ")),
+            meant,
             detail: format!("{:?} has another type in the documents; write the value as {first}", self.path),
         })
     }
@@ -200,20 +291,43 @@ impl Comparison<'_> {
 /// The values that `test` compares with, other than null.
 fn values(test: &Test) -> impl Iterator<Item = &Value<'static>> {
     let all: &[Value<'static>] = match test {
-        Test::Compare(_, value) => std::slice::from_ref(value),
+        Test::Compare(_, value) | Test::Has(value) => std::slice::from_ref(value),
         Test::In(values) => values,
-        Test::Has(_) | Test::Time(_) | Test::Like(_) | Test::Is(_) => &[],
+        Test::Time(_) | Test::Like(_) | Test::Is(_) => &[],
     };
     all.iter().filter(|value| **value != Value::Null)
 }
 
-/// The one type of single values that can pass `test`.
-pub(super) fn kind_of(test: &Test) -> Option<FieldKind> {
+/// Whether a value or an element of this type can pass `test`.
+fn expects(test: &Test, kind: FieldKind) -> bool {
     if matches!(test, Test::Time(_) | Test::Like(_)) {
-        return test.needs_single_value().then_some(FieldKind::String);
+        return kind == FieldKind::String && (test.needs_single_value() || is_has(test));
     }
-    let kind = values(test).next()?.kind();
-    kind.filter(|_| values(test).all(|value| value.kind() == kind))
+    values(test).any(|value| value.kind() == Some(kind))
+}
+
+fn is_bound(test: &Test) -> bool {
+    matches!(test, Test::Compare(operator, _) if *operator != Operator::Equal)
+}
+
+/// What all spellings of a value share: the number 1 for `1`, `"1"`, `true` and `"true"`.
+fn meaning(value: &Value<'static>) -> Option<Value<'static>> {
+    let of_unquoted = |value: Value<'_>| -> Option<Value<'static>> {
+        match value {
+            Value::Number(number) => Some(Value::Number(number)),
+            Value::Boolean(flag) => Decimal::parse(if flag { "1" } else { "0" }).map(Value::Number),
+            Value::Null | Value::Text(_) => None,
+        }
+    };
+    let Value::Text(text) = value else { return of_unquoted(value.clone()) };
+    let json = text.to_ascii_lowercase();
+    Value::from_json(&json).and_then(of_unquoted)
+}
+
+/// The JSON of a string, or of a [`literal`].
+fn json_of(value: &Value<'_>) -> Option<String> {
+    let Value::Text(text) = value else { return literal(value) };
+    Some(json!(text).to_string())
 }
 
 /// The JSON of a number or a boolean, if it is short.

@@ -3,11 +3,10 @@
 //! An index enforces the type of its fields, so beside a `number` index, `age > "18"` can never hold. A reference holds a
 //! key, so `author.name` is never there: see `joins.rs`. The planner refuses such a query, unless `strict` is false.
 
-use super::doubts::{allows_other_types, converted, kind_of};
+use super::doubts::{Comparison, comparisons, converted};
 use super::looks_like_time;
 use super::scope::Scope;
 use crate::http_api::FieldType;
-use crate::query::expression::Test;
 use crate::query::value::Value;
 use crate::query::{Expression, Invalid, arrays};
 use crate::time::Time;
@@ -36,27 +35,30 @@ fn mistyped(scope: &Scope<'_>, filter: &Expression) -> Option<Invalid> {
     if let Some(detail) = arrays::misuse_among(ready, filter) {
         return Some(Invalid::new("filter", detail));
     }
-    filter.tests().into_iter().find_map(|(path, test)| {
-        // One index that suits the test excuses it.
-        let details: Option<Vec<_>> = definitions(scope, path).map(|field| mismatch(field, test)).collect();
-        let detail = details?.pop()?;
-        (!allows_other_types(filter, path, test)).then(|| Invalid::new("filter", detail))
+    filter.signed_tests().into_iter().find_map(|(position, test, is_negated)| {
+        let path = filter.fields.get(position)?.path.as_str();
+        // Without an index, nothing is proven.
+        definitions(scope, path).next()?;
+        comparisons(scope, filter, path, test, is_negated).iter().find_map(|comparison| {
+            // One index that suits the comparison excuses it.
+            let details: Option<Vec<_>> =
+                definitions(scope, path).map(|field| mismatch(field, comparison)).collect();
+            Some(Invalid::new("filter", details?.pop()?))
+        })
     })
 }
 
-/// Explains why no value that `field` admits can pass `test`.
-fn mismatch(field: &IndexField, test: &Test) -> Option<String> {
-    let path = field.path.as_str();
-    if !field.array && arrays::is_has(test) {
+/// Explains why no value that `field` admits can pass `comparison`.
+fn mismatch(field: &IndexField, comparison: &Comparison<'_>) -> Option<String> {
+    let (path, kind, indexed) = (comparison.path, comparison.kind, field.kind());
+    let meant = comparison.values.iter().rev().find_map(|value| converted(value, indexed));
+    if comparison.has_alternative && meant.is_none() {
+        return None;
+    }
+    if !field.array && !comparison.has_alternative && arrays::is_has(comparison.test) {
         return Some(arrays::explain_single(path));
     }
-    let (kind, value) = match test {
-        Test::Has(value) => (value.kind(), Some(value)),
-        Test::Compare(_, value) => (value.kind(), Some(value)),
-        Test::In(values) => (kind_of(test), values.last()),
-        Test::Time(_) | Test::Like(_) | Test::Is(_) => (kind_of(test), None),
-    };
-    let (kind, indexed) = (kind?, field.kind());
+    let value = comparison.values.last().copied();
     let advice = if indexed == FieldKind::Timestamp {
         // A part of a time, such as "2026-03", is a useful bound for its text.
         let is_unreadable =
@@ -64,7 +66,7 @@ fn mismatch(field: &IndexField, test: &Test) -> Option<String> {
         (kind != FieldKind::String || is_unreadable)
             .then(|| r#"write a time with the year first, as in TIMESTAMP "2026-03-01""#.to_owned())
     } else {
-        (kind != indexed).then(|| match value.and_then(|value| converted(value, indexed)) {
+        (kind != indexed).then(|| match meant {
             Some(json) => format!("write the value as {json}"),
             None => format!("compare it with a {}", FieldType::from(indexed)),
         })

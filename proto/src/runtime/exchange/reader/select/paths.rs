@@ -393,13 +393,18 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         // A comparison has a doubt for each type that it may have meant, and one search ends them all.
         let mut judged: Option<(&str, bool)> = None;
-        for Doubt { path, expected, written, meant, detail, is_negated } in &selection.doubts {
+        for Doubt { path, expected, written, meant, detail, is_negated, is_element } in &selection.doubts {
             let is_raised = expected.is_none_or(|expected| {
                 // Later pages have no doubts, so a write cannot wait for them to show the field's type.
                 let differs = |check: &PathCheck| match check.kind {
                     Some(_) => check.kind() != expected,
                     None => selection.is_write && has_more,
                 };
+                if *is_element || checks.iter().all(|check| check.path != *path) {
+                    // Nodes report no type for elements, keys and paths with a leading dot. A plain read that has
+                    // matches is not worth a search.
+                    return refusing || selection.is_write || !has_matches;
+                }
                 checks.iter().any(|check| check.path == *path && differs(check))
             });
             if !is_raised || !is_due(query.refuses_mismatch(path, *is_negated)) || searches_left == 0 {
