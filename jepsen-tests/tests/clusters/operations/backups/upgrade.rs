@@ -36,23 +36,20 @@ async fn a_released_job_and_standby_keep_working() -> Result<()> {
     }
     primary.wait_whole(HEAL_LIMIT).await?;
 
-    // In the old data format, a restore ends the chain.
     from.ok("put users 2 {}").await?;
-    from.says("restore --from @ --collection users --as a", "saved the latest changes as cut 2").await?;
-    from.ok("restore --from @ --cut 2 --collection users --as b").await?;
-    from.ok("get b 2").await?;
-    old_job("second", "backup run --to @", "cut 3").await?;
-    printed(&follower, "installed cut 3 ", 1).await?;
+    from.ok("restore --from @ --collection users --as a").await?;
+    old_job("second", "backup run --to @", "cut 2").await?;
+    printed(&follower, "installed cut 2 ", 1).await?;
 
     until(HEAL_LIMIT, "the upgrade", || from.ok("cluster upgrade")).await?;
     from.ok("restore --from @ --collection users --as c").await?;
     old_job("third", "backup run --to @", "incremental").await?;
-    old_job("fourth", "backup run --to @ --full", "cut 5").await?;
-    printed(&follower, "installed cut 5 ", 1).await?;
+    old_job("fourth", "backup run --to @ --full", "cut 4").await?;
+    printed(&follower, "installed cut 4 ", 1).await?;
     from.ok("restore --from @ --at now --collection users --as d").await?;
     from.ok("backup run --to @ --full").await?;
     old_job("fifth", "backup run --to @", "incremental").await?;
-    printed(&follower, "installed cut 8 ", 1).await?;
+    printed(&follower, "installed cut 7 ", 1).await?;
     to.ok("standby promote --from @").await?;
     to.ok("get c 2").await?;
     to.ok("get d 2").await.map(drop)

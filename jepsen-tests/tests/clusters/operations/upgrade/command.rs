@@ -32,7 +32,7 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(1..=6)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(1..=7)), "{created_with}");
 
     // All nodes are old, including the meta leader.
     let lacks_format_3 = created_with.as_u64() < Some(3);

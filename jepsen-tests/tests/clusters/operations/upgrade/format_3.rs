@@ -24,7 +24,7 @@ pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<Pa
     let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
     let nodes = cluster.members(LIMIT).await?;
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(3..=6)), "{created_with}");
+    ensure!(matches!(created_with.as_u64(), Some(3..=7)), "{created_with}");
     for (phase, binary) in [("upgrade", None), ("rollback", released)] {
         for &node in &nodes {
             switch(&mut cluster, &load, node, binary.clone()).await?;
