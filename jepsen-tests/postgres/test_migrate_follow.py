@@ -16,6 +16,8 @@ from servers import Borough, Database, wait_until
 
 def test_changes_that_name_no_rows_are_followed(migration: Migration, database: Database) -> None:
     migration.follow(ITEMS + PARTITIONED + "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE spot (x int)")
+    migration.edit("[collections.items]\n", "[collections.items]\n# Not carried over: default of mood\n"
+                   "# Not carried over: the limits of mood public.mood\n")
     for change in [
         "UPDATE parts SET id = 50 WHERE id = 1; DELETE FROM high WHERE id = 11",
         "ALTER TABLE items ADD mood mood DEFAULT 'sad'; TRUNCATE low",
