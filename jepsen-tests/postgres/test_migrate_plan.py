@@ -141,7 +141,7 @@ def test_an_edited_plan_is_checked_and_followed(migration: Migration, database: 
     migration.edit("rename", "#rename")
     assert "`id` must be the key" in migration.refused("run")
     migration.edit("#rename", 'strings = ["id"]\nrename')
-    migration.edit('key = ["n"]', 'key = ["owner", "n"]')
+    migration.edit('key = ["n"]', 'key = ["owner", "n"]\n# Not carried over: unique index t_pkey of public.t')
     apply_remedies(database, migration.refused("run"))
     migration.follow()
     database.sql("UPDATE t SET owner = 'bob'")

@@ -102,7 +102,7 @@ def test_a_reading_token_and_the_named_rights_suffice(borough: Borough, database
     with dev(borough.binary, borough.directory / "guarded", options=["--nodes", "1", "--shards", "1"]) as url:
         borough.env["BOROUGH_ROUTER"] = url
         borough.run("put", "users", "1", "{}")
-        borough.run("subscription", "create", "users", "--collection", "users")
+        borough.run("subscription", "create", "users", "--collection", "users", "--consumer", "reader")
         reader = borough.run("token", "create", "reader", "--right", "read").stdout.strip()
         admin = borough.run("token", "create", "admin", "--right", "read,write,admin").stdout.strip()
         borough.run("auth", "require", BOROUGH_TOKEN=admin)
