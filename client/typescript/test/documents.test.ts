@@ -356,7 +356,8 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   await assert.rejects(untyped.updateMany({ "plan.nme": null }, unset, all), /no document was found with "plan.nme"/);
   assert.equal(await untyped.updateMany({ "plan.name": null, old: null, "é, &": null }, { ...unset, set: { "é, &": null } }, all), 3);
   assert.equal(await untyped.updateMany({ stauts: null }, { merge: { plan: null } }, { ...all, strict: false }), 3);
-  await assert.rejects(events.deleteMany({ id: "a", at: lt("2026/02/01") }, { scan: true }), /as text/);
+  // The index makes `at` a time. As text, this would match.
+  assert.equal(await events.deleteMany({ id: "a", at: lt("2026/02/01") }, { scan: true }), 0);
 
   assert.ok((await events.update("a", { add: { [path("hits", odd)]: 1 } }, { ttlMs: 600_000 })).expires);
   const { data, expires } = await events.update("a", { set: { hits: { b: 1 } } }, { ttlMs: Infinity });
