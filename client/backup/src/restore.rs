@@ -2,7 +2,10 @@
 //! indexes, checks the references, and opens the collections and their subscriptions. Every step can be repeated, and
 //! the cluster keeps the progress.
 
+mod choice;
+mod definitions;
 pub(crate) mod install;
+mod outcome;
 pub(crate) mod point;
 mod references;
 mod shards;
@@ -12,25 +15,25 @@ pub(crate) mod versions;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result};
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::format::{self, Feature};
 use borough_proto::positions::HashRange;
-use borough_proto::{ClusterMap, wire};
-use serde::Serialize;
-use tokio::time::sleep;
+use borough_proto::wire;
 
+use self::choice::{choose, fingerprint, select, subscriptions_using};
+pub(crate) use self::definitions::{violations, wait_for_index, wait_unless_blocked};
 use self::install::{Claims, Installer};
+pub use self::outcome::Restored;
+use self::outcome::warn_of_newer_collections;
 use self::point::Scope;
-use crate::format::{Collection, Cut, Subscription, sha256};
+use crate::format::{Collection, Subscription, sha256};
 use crate::plan::{Plan, refuse_damage};
 use crate::retention::{self, MARK_LIFETIME};
 use crate::verify::visit_files;
 use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
-/// The documents that are named for one index.
-const NAMED_MAX: usize = 20;
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -61,16 +64,6 @@ impl RestoreOptions {
     fn is_copy(&self) -> bool {
         self.collection.is_some() && self.rename.is_some() && self.rename != self.collection
     }
-}
-
-#[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
-pub struct Restored {
-    pub cut: u64,
-    #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
-    pub time_ms: u64,
-    pub collections: Vec<String>,
-    pub subscriptions: Vec<String>,
 }
 
 /// Restores a cut, or resumes the unfinished restore with the same options.
@@ -138,84 +131,6 @@ pub async fn restore(
         drop(retention::release(storage, &cut.chain, &mark).await);
     }
     result.map(|()| restored)
-}
-
-/// Warns of the live collections that the backup lacks. They can hold parts of transactions that the restore undoes.
-fn warn_of_newer_collections(map: &ClusterMap, cut: &Cut, observer: Observer<'_>) {
-    let live = map.wire().collections.iter().map(|info| info.name.as_str());
-    let newer = Vec::from_iter(live.filter(|&name| cut.collections.iter().all(|own| own.name != name)));
-    if !newer.is_empty() {
-        observer(Event::Warning(format!(
-            "the backup has no documents of that time in {}; those collections stay as they are, with their later writes",
-            newer.join(", ")
-        )));
-    }
-}
-
-/// Identifies what a restore installs. Its name in the catalog is `CUT-START-FINGERPRINT`.
-fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
-    let RestoreOptions { collection, rename, remaining_expiry, .. } = options;
-    let inputs =
-        serde_json::json!([install::LAYOUT, cut.chain, cut.number, collection, rename, remaining_expiry]);
-    let skipped = if options.skip_subscriptions { " without subscriptions" } else { "" };
-    let enforced = if options.enforce_references { " with enforced references" } else { "" };
-    let moment =
-        if let Point::Moment(time_ms) = options.point { format!(" at {time_ms}") } else { String::new() };
-    format!("{:.16}", sha256(format!("{inputs}{skipped}{enforced}{moment}").as_bytes()))
-}
-
-fn parse_name(name: &str) -> Option<(u64, u64, &str)> {
-    let mut parts = name.split('-');
-    Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?))
-}
-
-/// The cut to restore, and the start time of the restore to resume. `Latest` resumes even if newer cuts exist by now.
-async fn choose(
-    client: &BackupClient,
-    storage: &Storage,
-    options: &RestoreOptions,
-    plan: Plan,
-) -> Result<(Plan, Option<u64>)> {
-    let map = client.map().await?;
-    for restore in &map.wire().restores {
-        let Some((number, started_ms, expected)) = parse_name(&restore.name) else { continue };
-        if fingerprint(&plan.cut, options) == expected {
-            return Ok((plan, Some(started_ms)));
-        }
-        // A cut that was already outdated when that restore began was chosen on purpose.
-        if options.point == Point::Latest
-            && let Ok(then) =
-                point::plan(client, storage, Point::Time(started_ms), options.scope(), &drop).await
-            && then.cut.number == number
-            && fingerprint(&then.cut, options) == expected
-        {
-            return Ok((then, Some(started_ms)));
-        }
-    }
-    Ok((plan, None))
-}
-
-/// The collections to restore, under their new names.
-fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
-    let Some(name) = &options.collection else { return Ok(cut.collections.clone()) };
-    let mut found = cut.collections.iter().find(|found| found.name == *name).cloned().with_context(|| {
-        let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
-        format!(
-            "cut {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier cut \
-             with --cut or --at; one that was both created and deleted between two cuts cannot be restored",
-            cut.number
-        )
-    })?;
-    // A copy that requires preconditions would refuse the application's deletions of whole partitions.
-    found.require_preconditions &= !options.is_copy() || options.enforce_references;
-    found.name = options.rename.clone().unwrap_or(found.name);
-    Ok(vec![found])
-}
-
-/// The subscriptions that read the collection or keep their dead letters in it.
-fn subscriptions_using(map: &wire::ClusterMap, id: u32) -> impl Iterator<Item = &str> {
-    let users = map.subscriptions.iter().filter(move |info| info.collection == id || info.dead_letters == id);
-    users.map(|info| info.name.as_str())
 }
 
 struct Job<'a> {
@@ -291,40 +206,6 @@ impl Job<'_> {
         self.subscriptions.iter().any(|subscription| subscription.collection == collection.name)
     }
 
-    /// The existing collections that must make way.
-    async fn replaced(&self) -> Result<Vec<u32>> {
-        let map = self.client.map().await?;
-        ensure!(map.standby().is_none(), "this cluster is a standby; run `borough standby promote` first");
-        let (mut ids, mut occupied) = (Vec::new(), Vec::new());
-        for Collection { name, .. } in &self.collections {
-            let Some(existing) = map.collection(name) else { continue };
-            let restore = map.restore_of(existing.id);
-            if restore
-                .is_some_and(|restore| restore.name.ends_with(&fingerprint(&self.plan.cut, self.options)))
-            {
-                continue;
-            }
-            ids.push(existing.id);
-            if self.options.replace {
-                continue;
-            }
-            if let Some(other) = restore {
-                let (cut, ..) = parse_name(&other.name).unwrap_or_default();
-                occupied.push(format!("collection {name} belongs to an unfinished restore of cut {cut} (to resume it, repeat its flags)"));
-            } else if self.client.has_documents(existing.id).await? {
-                occupied.push(format!("collection {name} is not empty"));
-            } else if let Some(user) = subscriptions_using(map.wire(), existing.id).next() {
-                occupied.push(format!("collection {name} is used by subscription {user}"));
-            }
-        }
-        ensure!(
-            occupied.is_empty(),
-            "{}; nothing was changed\nhint: overwrite with --replace, or restore a copy with --collection NAME --as NEW",
-            occupied.join(", ")
-        );
-        Ok(ids)
-    }
-
     fn installer(&self, restore: &wire::Restore, started_ms: u64) -> Installer<'_> {
         let Self { client, storage, observer, plan, options, .. } = *self;
         let subscription_ids = self.subscriptions.iter().map(|old| old.definition.id);
@@ -360,26 +241,7 @@ impl Job<'_> {
         let is_own = self.plan.cluster.as_deref() == Some(map.cluster_id());
         let floor = if is_own { highest } else { versions::floor(highest, map.cluster_id(), self.observer) };
         self.client.raise(restore.id, floor, cut.time_until(started_ms)).await?;
-        let mut required = Vec::new();
-        for (collection, &id) in self.collections.iter().zip(&restore.collections) {
-            if let Some(images) = collection.changes() {
-                self.client.set_changes(id, images).await?;
-            }
-            for index in &collection.indexes {
-                self.client.create_index(index.info(id)).await?;
-                required.extend(index.ready.then(|| index.info(id)));
-            }
-        }
-        required.extend(Box::pin(self.create_references(restore)).await?);
-        (self.observer)(Event::Phase(Phase::Indexes, required.len()));
-        for info in required {
-            match info.reference {
-                Some(_) => wait_unless_blocked(self.client, &info).await?,
-                None if self.plan.between.is_some() => self.check_again(&info).await?,
-                None => wait_for_index(self.client, &info).await?,
-            }
-            (self.observer)(Event::Step);
-        }
+        Box::pin(self.create_definitions(restore)).await?;
         if self.options.is_copy() {
             self.save_changes(&[]).await?;
         }
@@ -407,66 +269,4 @@ impl Job<'_> {
         }
         Ok(())
     }
-
-    /// Waits for an index, but only warns if documents violate it. At a moment between two cuts, the index may have
-    /// been deleted or not yet built, so such documents do not mean that the backup is damaged.
-    async fn check_again(&self, index: &wire::IndexInfo) -> Result<()> {
-        wait_unless_blocked(self.client, index).await?;
-        let map = self.client.map().await?;
-        let index = find(&map, index)?;
-        if index.state() != wire::IndexState::Ready {
-            (self.observer)(Event::Warning(format!(
-                "{} is not ready, because documents of that moment violate it; `borough cluster status` lists them",
-                index.label(map.wire())
-            )));
-        }
-        Ok(())
-    }
-}
-
-/// The index or reference with the name of `wanted`.
-fn find<'m>(map: &'m ClusterMap, wanted: &wire::IndexInfo) -> Result<&'m wire::IndexInfo> {
-    let found = map.wire().indexes.iter().find(|index| index.is_named_like(wanted));
-    found.with_context(|| format!("{} {} was deleted", wanted.noun(), wanted.name))
-}
-
-pub(crate) async fn wait_for_index(client: &BackupClient, wanted: &wire::IndexInfo) -> Result<()> {
-    loop {
-        let map = client.map().await?;
-        let index = find(&map, wanted)?;
-        match index.state() {
-            wire::IndexState::Ready => return Ok(()),
-            wire::IndexState::Building => sleep(POLL_EVERY).await,
-            wire::IndexState::Paused => {
-                let (noun, name) = (index.noun(), &index.name);
-                anyhow::bail!("{noun} {name} is paused; run `borough cluster resume {}`", index.operation)
-            }
-        }
-    }
-}
-
-/// Also returns once documents block the build. Nobody can repair them until their collection is open.
-pub(crate) async fn wait_unless_blocked(client: &BackupClient, wanted: &wire::IndexInfo) -> Result<()> {
-    let id = find(&*client.map().await?, wanted)?.id;
-    let blocked = async {
-        loop {
-            sleep(POLL_EVERY * 5).await;
-            if violations(client, id).await?.is_some() {
-                return anyhow::Ok(());
-            }
-        }
-    };
-    tokio::select! {
-        result = Box::pin(wait_for_index(client, wanted)) => result,
-        result = Box::pin(blocked) => result,
-    }
-}
-
-/// How many documents block an index, and the keys of some. `None` until all are read, or if none does.
-pub(crate) async fn violations(client: &BackupClient, index: u32) -> Result<Option<(u64, Vec<String>)>> {
-    let shards = client.index_progress(index).await?;
-    let count: u64 = shards.iter().map(|shard| shard.violations).sum();
-    let is_blocked = count > 0 && shards.iter().all(|shard| shard.built);
-    let keys = shards.into_iter().flat_map(|shard| [shard.duplicates, shard.bad_values].concat());
-    Ok(is_blocked.then(|| (count, keys.take(NAMED_MAX).collect())))
 }
