@@ -6,15 +6,13 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use anyhow::{Context as _, Result, bail, ensure};
-use borough_proto::http_api::format_time;
+use anyhow::{Result, bail, ensure};
 use borough_proto::key::hash_id;
 use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
 use self::between::Between;
 pub(crate) use self::between::refuse_closed;
-use crate::by_time::last_until;
 use crate::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
 use crate::{Chain, Storage, now_ms};
@@ -28,9 +26,7 @@ pub enum Point {
     #[default]
     Latest,
     Cut(u64),
-    /// The last cut at or before this time, in milliseconds since the Unix epoch.
-    Time(u64),
-    /// The state at this time, which may lie between two cuts of a chain.
+    /// The state at this time in milliseconds since the Unix epoch, which may lie between two cuts of a chain.
     Moment(u64),
 }
 
@@ -110,34 +106,25 @@ impl Plan {
     /// Like [`Self::at`]. With an `id`, it may read fewer files, and the plan is then exact only for that id.
     pub async fn at_for(storage: &Storage, point: Point, now_ms: u64, id: Option<&str>) -> Result<Self> {
         let chains = Chain::list(storage).await?;
-        let timed = match point {
-            Point::Time(time_ms) => last_until(storage, &chains, time_ms, now_ms).await.context(CHOOSE)?,
+        let wanted = match point {
             Point::Moment(time_ms) => {
                 return Box::pin(Self::at_moment(storage, &chains, time_ms, now_ms, id)).await;
             }
-            Point::Latest | Point::Cut(_) => None,
+            Point::Cut(number) => Some(number),
+            Point::Latest => None,
         };
         for chain in chains.into_iter().rev() {
-            let found = match (point, chain.damage()) {
-                (Point::Cut(number), _) => chain.cuts.contains(&number).then_some(number),
-                (_, Some(damage)) => bail!("{CHOOSE}: {damage}"),
-                (Point::Latest, None) => chain.last(),
-                (Point::Time(_) | Point::Moment(_), None) => {
-                    timed.filter(|number| chain.cuts.contains(number))
-                }
+            let found = match (wanted, chain.damage()) {
+                (Some(number), _) => chain.cuts.contains(&number).then_some(number),
+                (None, Some(damage)) => bail!("{CHOOSE}: {damage}"),
+                (None, None) => chain.last(),
             };
             if let Some(number) = found {
                 let plan = Self::of(storage, &chain, number, true).await?;
                 return refuse_damage(number, &plan.damage).map(|()| plan);
             }
         }
-        let wanted = match point {
-            Point::Latest => "finished backup".to_owned(),
-            Point::Cut(number) => format!("cut {number}"),
-            Point::Time(time_ms) | Point::Moment(time_ms) => {
-                format!("cut at or before {}", format_time(time_ms))
-            }
-        };
+        let wanted = wanted.map_or("finished backup".to_owned(), |number| format!("cut {number}"));
         bail!("{storage} has no {wanted}; see `borough backup list`")
     }
 

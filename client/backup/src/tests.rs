@@ -10,6 +10,7 @@ use borough_proto::positions::Positions;
 use borough_proto::wire::{self, CopyRecord};
 use tempfile::TempDir;
 
+use crate::by_time::last_until;
 use crate::chain::head_file;
 use crate::format::data::{Builder, decompress};
 use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, Subscription, decode_json, encode_json, sha256};
@@ -68,6 +69,11 @@ impl Backup {
     async fn version_at(&self, point: Point) -> Result<u64, String> {
         let documents = read_documents(&self.storage, point).await.map_err(|error| format!("{error:#}"))?;
         Ok(documents.values().next().unwrap().version)
+    }
+
+    async fn cut_until(&self, time_ms: u64) -> Result<Option<u64>, String> {
+        let chains = Chain::list(&self.storage).await.unwrap();
+        last_until(&self.storage, &chains, time_ms, crate::now_ms()).await.map_err(|error| error.to_string())
     }
 
     async fn prune(&self, keep: Duration) -> anyhow::Result<Vec<u64>> {
@@ -221,14 +227,13 @@ async fn a_time_selects_the_last_cut_at_or_before_it_even_if_the_head_lags() {
         backup.storage.write_json(&head_file(&name), &Head::default()).await.unwrap();
     }
     for number in 1..=6 {
-        for point in [Point::Cut(number), Point::Time(number * 1000), Point::Time(number * 1000 + 999)] {
-            assert_eq!(backup.version_at(point).await, Ok(number), "{point:?}");
-        }
+        assert_eq!(backup.version_at(Point::Cut(number)).await, Ok(number));
+        assert_eq!(backup.version_at(Point::Moment(number * 1000)).await, Ok(number));
+        assert_eq!(backup.cut_until(number * 1000 + 999).await, Ok(Some(number)));
     }
     assert_eq!(backup.version_at(Point::Latest).await, Ok(6));
-    for point in [Point::Time(999), Point::Cut(7)] {
-        assert!(backup.version_at(point).await.unwrap_err().contains("has no cut"));
-    }
+    assert_eq!(backup.cut_until(999).await, Ok(None));
+    assert!(backup.version_at(Point::Cut(7)).await.unwrap_err().contains("has no cut"));
 }
 
 #[tokio::test]
@@ -271,10 +276,10 @@ async fn dated(chains: &[[u64; 3]]) -> Backup {
 async fn a_time_is_found_across_cuts_from_the_future() {
     let backup = dated(&[[1, 2, 90_000], [90_001, 5, 6], [7, 8, 9], [10, 11, 90_000]]).await;
     for (day, cut) in [(1, 1), (5, 5), (6, 6), (8, 8), (10, 10)] {
-        assert_eq!(backup.version_at(Point::Time(day * DAY_MS)).await, Ok(cut));
+        assert_eq!(backup.cut_until(day * DAY_MS).await, Ok(Some(cut)));
     }
     for (day, cut) in [(3, 3), (20, 12)] {
-        let refusal = backup.version_at(Point::Time(day * DAY_MS)).await.unwrap_err();
+        let refusal = backup.version_at(Point::Moment(day * DAY_MS)).await.unwrap_err();
         assert!(refusal.contains("--cut") && refusal.contains(&format!("cut {cut} is dated")), "{refusal}");
         assert_eq!(backup.version_at(Point::Cut(cut)).await, Ok(cut));
     }

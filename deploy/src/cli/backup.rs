@@ -113,10 +113,10 @@ pub struct RestoreArgs {
     pub cut: Option<u64>,
     /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), RFC 3339, Unix time or '10m ago'. If it is after
     /// the last cut, an incremental backup is taken first
-    #[arg(long, value_name = "TIME", value_parser = instant, conflicts_with_all = ["cut", "time"])]
+    #[arg(long, value_name = "TIME", value_parser = instant, conflicts_with = "cut")]
     pub at: Option<u64>,
-    /// Restore the last cut at or before this time. For the state at that very time, use --at
-    #[arg(long, value_parser = instant, conflicts_with = "cut")]
+    /// Always refused, with the flags to use instead
+    #[arg(long, hide = true, value_parser = removed_time)]
     pub time: Option<u64>,
     /// Refuse unless the cut has this pin, which `backup run` printed
     #[arg(long, value_name = "SHA256", value_parser = pin)]
@@ -291,6 +291,12 @@ impl NodeAccess {
             list.split(',').map(str::trim).filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
         })
     }
+}
+
+fn removed_time(_: &str) -> Result<u64, &'static str> {
+    Err(
+        "--time was removed; use --at TIME for the state at that time, or --cut N for a cut that `borough backup list` shows",
+    )
 }
 
 fn pin(text: &str) -> Result<String, &'static str> {

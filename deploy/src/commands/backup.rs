@@ -185,8 +185,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     }
     let output = Output::new(args.source.json)?;
     let mut options = RestoreOptions::default();
-    let time = args.time.map(Point::Time).or(args.at.map(Point::Moment));
-    options.point = args.cut.map(Point::Cut).or(time).unwrap_or_default();
+    options.point = args.cut.map(Point::Cut).or(args.at.map(Point::Moment)).unwrap_or_default();
     if let Some(id) = &args.partition {
         return Box::pin(partition::restore(&connection, &storage, id, options.point, &args, &output)).await;
     }

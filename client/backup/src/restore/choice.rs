@@ -39,11 +39,8 @@ pub(super) async fn choose(
         if fingerprint(&plan.cut, options) == expected {
             return Ok((plan, Some(started_ms)));
         }
-        // A cut that was already outdated when that restore began was chosen on purpose.
         if options.point == Point::Latest
-            && let Ok(then) =
-                point::plan(client, storage, Point::Time(started_ms), options.scope(), &drop).await
-            && then.cut.number == number
+            && let Ok(then) = point::plan(client, storage, Point::Cut(number), options.scope(), &drop).await
             && fingerprint(&then.cut, options) == expected
         {
             return Ok((then, Some(started_ms)));

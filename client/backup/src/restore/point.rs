@@ -55,7 +55,7 @@ pub(crate) async fn plan(
         refuse_closed(plan.cut.restores.closed_ms, plan.cut.time_ms)?;
     }
     // A restore first backs up the mistake that it undoes. A second restore must not choose that cut by default.
-    while matches!(point, Point::Latest | Point::Time(_))
+    while point == Point::Latest
         && (plan.cut.is_only_history()
             || (plan.cut.restores.took_it && plan.cluster.as_deref() == Some(map.cluster_id())))
     {

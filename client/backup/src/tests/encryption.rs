@@ -92,7 +92,7 @@ async fn each_chain_needs_one_of_its_keys_and_retention_needs_none() {
         assert!(report.sealed[0].starts_with("000004-"));
     }
     backup.use_keys(keys, &["new", "old"]);
-    assert_eq!(backup.version_at(Point::Time(5000)).await, Ok(5));
+    assert_eq!(backup.version_at(Point::Moment(5000)).await, Ok(5));
     assert!(verify(&backup.storage, true, &drop).await.unwrap().problems.is_empty());
     backup.use_keys(keys, &[]);
     assert_eq!(backup.version_at(Point::Cut(3)).await, Ok(3));

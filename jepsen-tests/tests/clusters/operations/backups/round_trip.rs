@@ -81,10 +81,10 @@ pub async fn every_cut(source: &Cluster, target: &Cluster) -> Result<()> {
     ensure!(parse_etag(&written.etag()?) > parse_etag(&restored), "versions went backwards");
 
     to.fails("restore --from @", "collection members is not empty").await?;
-    to.fails("restore --from @ --time 2001-01-01 --replace", "no cut at or before").await?;
+    to.fails("restore --from @ --at 2001-01-01 --replace", "before the first backup").await?;
     to.fails("restore --from @ --collection Members", r#""members""#).await?;
     let time = from.cuts().await?[0]["time"].take();
-    to.ok(&format!("restore --from @ --replace --time {}", time.as_str().context("time")?)).await?;
+    to.ok(&format!("restore --from @ --replace --at {}", time.as_str().context("time")?)).await?;
     to.ok("restore --from @ --cut 2 --collection members --as copy").await?;
     check_eq!(state(new).await?, first);
     check_eq!(to.export("copy").await?, from.export("members").await?);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::format::{decode_json, encode_json};
-use borough_proto::http_api::{format_time, parse_time};
+use borough_proto::http_api::parse_time;
 use borough_proto::token::now_ms;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
@@ -76,15 +76,14 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     from.ok("backup run --to @").await?;
     let chain = newest_cut(&from).await?["chain"].as_str().context("no chain")?.to_owned();
 
-    let by_time = format!("restore --from @ --replace --time {}", format_time(now_ms() + HOUR_MS));
-    to.says(&by_time, WARNING).await?;
+    to.says("restore --from @ --replace", WARNING).await?;
     check_eq!(hours_left(&target, right).await?, 2);
     ensure!(hours_left(&target, ahead).await? > 8000);
     to.ok("restore --from @ --replace --expiry remaining").await?;
     check_eq!([hours_left(&target, right).await?, hours_left(&target, ahead).await?], [2, 2]);
 
     date_in_the_future(&location.join(&chain))?;
-    to.fails(&by_time, "cut 1 is dated").await?;
+    to.fails("restore --from @ --replace --at now", "cut 1 is dated").await?;
     to.says("restore --from @ --replace --cut 1", WARNING).await?;
     let line = ["standby", "run", "--from", &location.display().to_string()].map(str::to_owned);
     let env = [("BOROUGH_ROUTER".to_owned(), standby.http().base().to_owned())];
@@ -107,7 +106,7 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     let wrong = shim.env().into_iter().fold(from.clone(), |shell, (name, value)| shell.with(&name, value));
     wrong.says("backup run --to @ --keep 30d", "incremental").await?;
     wrong.ok("backup run --to @ --keep 30d --full").await?;
-    to.says(&by_time, "restored cut 3").await?;
+    to.says("restore --from @ --replace", "restored cut 3").await?;
     ensure!(location.join(&chain).exists());
 
     // What release 0.4 recorded for such a cut.
