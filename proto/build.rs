@@ -39,6 +39,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Op.action.update")
         .boxed(".borough.v1.Op.action.delete_all")
         .boxed(".borough.v1.Op.options")
+        .boxed(".borough.v1.OpOptions.restored")
+        .boxed(".borough.v1.ChangeRecord.restored")
         .boxed(".borough.v1.OpReply.hint")
         .boxed(".borough.v1.OpReply.culprit")
         .boxed(".borough.v1.IndexScan.select")

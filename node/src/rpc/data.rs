@@ -32,6 +32,7 @@ use crate::raft::{ReadError, Shortcuts};
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
 use crate::transactions::unreadable;
 
+mod marks;
 mod merge;
 mod outbox;
 mod read;
@@ -120,9 +121,13 @@ impl wire::data_server::Data for DataService {
         &self,
         request: Request<Streaming<wire::DataRequests>>,
     ) -> Result<Response<Self::ExchangeStream>, Status> {
-        let may_vouch = request.extensions().get::<Arc<Peer>>().is_none_or(|peer| peer.may_vouch());
+        let is_node = request.extensions().get::<Arc<Peer>>().is_none_or(|peer| peer.may_vouch());
         let requests = request.into_inner();
-        let requests = if may_vouch { requests.boxed() } else { requests.map_ok(vouch::discard).boxed() };
+        let requests = if is_node {
+            requests.boxed()
+        } else {
+            requests.map_ok(vouch::discard).map_ok(marks::discard).boxed()
+        };
         Ok(Response::new(self.answer_stream(requests, Origin::Network)))
     }
 }

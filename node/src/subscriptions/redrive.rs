@@ -151,6 +151,8 @@ struct Event {
     etag: Option<String>,
     expires: Option<String>,
     transaction: Option<String>,
+    #[serde(default)]
+    restored: bool,
     data: Data,
 }
 
@@ -185,6 +187,7 @@ fn parse(letter: &wire::Document) -> Option<(ChangeRecord, ChangeKind, bool)> {
         before_version: implied.into(),
         before: image(event.data.previous),
         transaction: event.transaction.as_deref().and_then(hex),
+        restored: event.restored.then(Box::default),
         images: Some(Images::Both.into()),
         ..Default::default()
     };
@@ -225,6 +228,7 @@ mod tests {
                 before_version: 0x1_0000,
                 before: Some("{}".into()),
                 transaction: Some(7),
+                restored: (kind != ChangeKind::Merged).then(Box::default),
                 images: Some(Images::Both.into()),
                 ..Default::default()
             };

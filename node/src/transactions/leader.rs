@@ -214,6 +214,10 @@ impl Leader {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
         let ops = command.units.iter().flat_map(|unit| &unit.ops);
+        // Apply would ignore the mark, and run the jobs again.
+        if ops.clone().any(|op| op.restored().is_some()) && !self.map().has(Feature::RestoredEvents) {
+            return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
+        }
         self.admit_events(ops.clone())?;
         self.admit_job_times(ops)?;
         admit_session(&self.shard, command)?;

@@ -41,6 +41,7 @@ pub(super) struct Change<'a> {
     pub key: &'a [u8],
     pub old: Option<&'a Record>,
     pub new: Option<&'a Record>,
+    pub restored: Option<&'a wire::Restored>,
 }
 
 /// The change that an operation with this status has made.
@@ -98,7 +99,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if self.shard.rules.is_empty() {
             return;
         }
-        let &Change { kind, key, old, new } = change;
+        let &Change { kind, key, old, new, restored } = change;
         let is_document = new.or(old).is_some_and(|record| record.flags & CLAIM == 0);
         let images = keys::parse_collection(key).and_then(|collection| self.shard.rules.images(collection));
         let Some(images) = images.filter(|_| is_document) else { return };
@@ -124,6 +125,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             before: old.map(|old| old.body.clone()).filter(|body| !body.is_empty()),
             unit: self.position(),
             transaction: self.unit.transaction,
+            restored: restored.cloned().map(Box::new),
             ..Default::default()
         };
         record.limit_images(images);
@@ -136,6 +138,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
             record.queued = self.shard.queues.events_of(&record);
         }
         self.store_change(&record);
+    }
+
+    /// The mark of `op`, if a restore makes it and the data format has marks.
+    pub(super) fn mark_of<'o>(&self, op: &'o wire::Op) -> Option<&'o wire::Restored> {
+        op.restored().filter(|_| self.header.has(Feature::RestoredEvents))
+    }
+
+    /// A record from a backup or a dead letter, without a mark that older replicas would drop (I5).
+    pub(super) fn without_unknown_mark(&self, mut record: ChangeRecord) -> ChangeRecord {
+        record.restored.take_if(|_| !self.header.has(Feature::RestoredEvents));
+        record
     }
 
     fn records_backlogs(&self) -> bool {

@@ -167,8 +167,9 @@ impl Queue {
     /// The numbers of the events that `record` adds to the queue, other than jobs.
     fn events_of(&self, record: &wire::ChangeRecord) -> impl Iterator<Item = u64> {
         let wanted = record.collection == self.info.collection && !self.removed && !self.info.delays_jobs();
-        let kinds = record.events().map(|event| event.kind);
-        kinds.filter(move |&kind| wanted && self.info.delivers(kind)).map(|kind| event_number(record, kind))
+        let events =
+            record.events().filter(move |event| wanted && self.info.accepts(event.kind, event.restored()));
+        events.map(|event| event_number(record, event.kind))
     }
 
     fn count(&mut self, entry: &Entry) {
@@ -344,7 +345,8 @@ impl Queues {
                 }
             };
             op.collections().any(|collection| collection == info.collection)
-                && kinds.iter().copied().chain(op.ttl_ms.map(|_| Expired)).any(|kind| info.delivers(kind))
+                && (kinds.iter().any(|&kind| info.accepts(kind, op.restored()))
+                    || (op.ttl_ms.is_some() && info.delivers(Expired)))
         };
         self.all()
             .filter(|queue| queue.refuses() && !queue.removed)

@@ -72,7 +72,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let visible = old.is_visible(self.header.time_ms);
             let kind = if visible { ChangeKind::Deleted } else { ChangeKind::Expired };
             let shown = Record { body: if erases { Bytes::new() } else { old.body.clone() }, ..old };
-            self.record_change(slot, &Change { kind, key: &key, old: Some(&shown), new: None });
+            self.record_change(
+                slot,
+                &Change { kind, key: &key, old: Some(&shown), new: None, restored: None },
+            );
             self.replace(key, Some(&old), None)?;
             slot += 1;
             deleted += u32::from(visible);

@@ -184,7 +184,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.shard.transactions.holders(&key)
         );
         if let Some(kind) = kind_of(done) {
-            self.record_change(slot, &Change { kind, key: &key, old: old.as_ref(), new: record.as_ref() });
+            let (old, new, restored) = (old.as_ref(), record.as_ref(), self.mark_of(op));
+            self.record_change(slot, &Change { kind, key: &key, old, new, restored });
         }
         let changed_before = self.overlay.changed_bytes;
         self.replace_checked(key, old.as_ref(), record.as_ref())?;

@@ -250,8 +250,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let old = self.stored(&key)?;
             // Writes keep the index exact. Should an entry be stale anyway, it must not remove a live document.
             if let Some(old) = old.filter(|old| old.expires_ms == Some(expires_ms)) {
-                let change =
-                    Change { kind: wire::ChangeKind::Expired, key: &key, old: Some(&old), new: None };
+                let change = Change {
+                    kind: wire::ChangeKind::Expired,
+                    key: &key,
+                    old: Some(&old),
+                    new: None,
+                    restored: None,
+                };
                 self.record_change(self.entry.slot, &change);
                 self.entry.slot += 1;
                 self.replace(key, Some(&old), None)?;

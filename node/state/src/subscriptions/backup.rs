@@ -156,7 +156,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let record = change.record.clone().map(|record| {
                 // Older replicas would drop the field (I5).
                 let scheduled_ms = record.scheduled_ms.filter(|_| self.header.has(Feature::JobTimes));
-                ChangeRecord { collection, scheduled_ms, ..record }
+                ChangeRecord { collection, scheduled_ms, ..self.without_unknown_mark(record) }
             });
             if change.due_ms != 0 {
                 let key = waiting_key(subscription, change.due_ms, change.hash, event);

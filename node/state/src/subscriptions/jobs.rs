@@ -146,7 +146,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 job::is_unreadable(old, path, self.header.format)
                     && job::field_text(old, path) == job::field_text(new, path)
             });
-            if info.delivers(kind) || !is_unchanged {
+            if info.accepts(kind, self.mark_of(op)) || !is_unchanged {
                 let hint = Some(Box::new(wire::Hint::unreadable_time(&info.name, path)));
                 return Err(wire::OpReply { hint, ..status(wire::OpStatus::BadValue) }.into());
             }
@@ -157,16 +157,24 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Starts, replaces or cancels the job of the record's document. Returns whether it did.
     ///
     /// The subscription's types say which writes start a job. Any other write still replaces one, unless a worker has
-    /// had it: that write is probably the worker's own.
+    /// had it: that write is probably the worker's own. A restore's write never is, and its mark says what to do.
     pub(super) fn schedule(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<bool, StoreError> {
         if !queue.has_jobs() {
             return Ok(false);
         }
         let (kind, old) = (record.kind(), self.job_of(queue, record)?);
-        let is_wanted = queue.info.delivers(kind) && !kind.is_removal();
-        let is_update = matches!(kind, ChangeKind::Replaced | ChangeKind::Merged);
-        if is_update && !is_wanted && old.as_ref().is_some_and(Job::was_delivered) {
-            return Ok(false);
+        let restored = record.restored.as_deref();
+        let is_wanted = queue.info.accepts(kind, restored) && !kind.is_removal();
+        let keeps_job = matches!(kind, ChangeKind::Replaced | ChangeKind::Merged)
+            && !restored.is_some_and(|restored| restored.cancel_jobs.contains(&queue.info.id));
+        if keeps_job && !is_wanted {
+            match (&old, restored) {
+                (Some(job), None) if job.was_delivered() => return Ok(false),
+                (Some(Job::Queued(entry)), Some(_)) if entry.until_ms > self.header.time_ms => {
+                    return self.restore_running_job(queue, entry, record).map(|()| true);
+                }
+                _ => {}
+            }
         }
         let replaces = old.is_some();
         match old {
@@ -174,7 +182,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Some(Job::Queued(entry)) => self.cancel_entry(queue, &entry)?,
             None => {}
         }
-        let starts = if is_wanted { queue.info.delays_jobs() } else { is_update && replaces };
+        let starts = if is_wanted { queue.info.delays_jobs() } else { keeps_job && replaces };
         if starts {
             self.start_job(queue, record)?;
         }
@@ -191,7 +199,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if info.delays_jobs()
             && !queue.removed
             && record.collection == info.collection
-            && info.delivers(record.kind())
+            && info.accepts(record.kind(), record.restored.as_deref())
             && self.stored(&document_key(record))?.is_some_and(|stored| stored.version == record.version)
             && self.job_of(queue, record)?.is_none()
         {
@@ -201,6 +209,43 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn start_job(&mut self, queue: &mut Queue, record: &ChangeRecord) -> Result<(), StoreError> {
+        let (record, due_ms) = self.job_for(queue, record)?;
+        self.wait_until(queue, record, due_ms);
+        Ok(())
+    }
+
+    /// Gives the restored document and its time to any further attempt of a leased job. A new job would run although this
+    /// attempt succeeds.
+    fn restore_running_job(
+        &mut self,
+        queue: &mut Queue,
+        entry: &Entry,
+        record: &ChangeRecord,
+    ) -> Result<(), StoreError> {
+        let [entry_key, copy_key] =
+            [ENTRY, COPY].map(|kind| key(kind, queue.info.id, entry.event, entry.hash));
+        let Some(stored) = self.overlay.get(&copy_key)? else { return Ok(()) };
+        let (ChangeRecord { version, flags, expires_ms, after, restored, .. }, due_ms) =
+            self.job_for(queue, record)?;
+        let scheduled_ms = Some(due_ms);
+        let job = ChangeRecord {
+            version,
+            flags,
+            expires_ms,
+            after,
+            restored,
+            scheduled_ms,
+            ..changes::decode(stored)?
+        };
+        self.overlay.put(copy_key, job.encode_to_vec().into());
+        // A restore or a standby ignores an added event that it already has.
+        self.tell_backups(queue, entry_key.clone(), entry.hash, None);
+        self.tell_backups(queue, entry_key, entry.hash, Some(&job));
+        Ok(())
+    }
+
+    /// The job that `record` asks for, and its time.
+    fn job_for(&self, queue: &mut Queue, record: &ChangeRecord) -> Result<(ChangeRecord, u64), StoreError> {
         let body = match &record.after {
             Some(body) => Some(body.clone()),
             // The collection records no images. If this entry has changed the document again, that replaces the job.
@@ -211,8 +256,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if record.images.is_some() {
             record.limit_images(record.images());
         }
-        self.wait_until(queue, record, due_ms.unwrap_or(self.header.time_ms));
-        Ok(())
+        Ok((record, due_ms.unwrap_or(self.header.time_ms)))
     }
 
     /// A job's time, rounded up so that no job is early. A missing time means "now"; any other value counts as a mistake.

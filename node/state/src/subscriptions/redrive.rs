@@ -20,7 +20,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(outcome);
         }
         for item in letters.items.iter().take(WINDOW) {
-            let record = item.record.clone().unwrap_or_default();
+            let record = self.without_unknown_mark(item.record.clone().unwrap_or_default());
             let op = wire::Op {
                 collection: letters.collection,
                 id: record.id.clone(),

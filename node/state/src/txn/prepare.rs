@@ -47,6 +47,9 @@ struct Intent {
     /// See [`net_kinds`].
     #[prost(enumeration = "ChangeKind", tag = "50")]
     kind: i32,
+    /// Set if a restore writes the document. Format 8.
+    #[prost(message, optional, tag = "2130")]
+    restored: Option<wire::Restored>,
 }
 
 /// How the operations together change each document, unless they leave it deleted. A resolve cannot tell: the document
@@ -111,12 +114,18 @@ impl<V: View + ?Sized> Apply<'_, V> {
             unit.ops.iter().zip(&ops).filter(|(_, reply)| reply.status() == wire::OpStatus::Skipped);
         let skipped: Vec<_> =
             skipped.map(|(op, _)| keys::document_key(op.collection, &op.id, op.sort.as_deref())).collect();
+        let mark = |op: &wire::Op| {
+            let mark = self.mark_of(op)?.clone();
+            Some((keys::document_key(op.collection, &op.id, op.sort.as_deref()), mark))
+        };
+        let marks: BTreeMap<_, _> = unit.ops.iter().filter_map(mark).collect();
         let intent = |(key, writes): (Bytes, bool)| {
             // A skipped operation only needs the document to stay missing.
             let writes = writes && (kinds.contains_key(&key) || !skipped.contains(&key));
             let record = if writes { self.overlay.get(&key)? } else { None };
             let kind = kinds.get(&key).copied().unwrap_or_default().into();
-            Ok(Intent { key: key.into(), writes, record, kind })
+            let restored = marks.get(&key).cloned();
+            Ok(Intent { key: key.into(), writes, record, kind, restored })
         };
         let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
         let locks = self.unit.add_locks(locks_of(unit));
@@ -200,9 +209,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 (ChangeKind::Created, None) => ChangeKind::Expired,
                 (_, None) => ChangeKind::Deleted,
             };
+            let restored = intent.restored.as_ref();
             self.record_change(
                 slot,
-                &Change { kind, key: &intent.key, old: old.as_ref(), new: new.as_ref() },
+                &Change { kind, key: &intent.key, old: old.as_ref(), new: new.as_ref(), restored },
             );
             // Only an index that is not ready can object, and its build waits for this prepare.
             self.replace(intent.key.into(), old.as_ref(), new.as_ref())?;

@@ -96,6 +96,11 @@ pub struct Event<'a> {
 }
 
 impl Event<'_> {
+    /// Its mark, if a restore caused it. An expiry that a restore's write has found would have happened anyway.
+    pub fn restored(&self) -> Option<&wire::Restored> {
+        self.record.restored.as_deref().filter(|_| self.kind == self.record.kind())
+    }
+
     /// Appends the event's JSON, without a line break.
     pub fn write(&self, out: &mut BytesMut, context: EventContext<'_>) {
         // Writing to memory cannot fail.
@@ -146,6 +151,9 @@ impl Event<'_> {
         }
         if let Some(transaction) = record.transaction {
             write!(out, r#","transaction":"{transaction:016x}""#)?;
+        }
+        if self.restored().is_some() {
+            out.put_slice(br#","restored":true"#);
         }
         if context.ends_unit && (!implied || record.kind() == ChangeKind::Erased) {
             out.put_slice(br#","unit":"last""#);
@@ -232,6 +240,13 @@ mod tests {
         assert!(expired["sequence"].as_str() < created["sequence"].as_str());
         let [left] = &events(&record(ChangeKind::Erased), Images::None)[..] else { panic!() };
         assert!(left["id"] == expired["id"] && left["type"] == expired["type"] && left["unit"] == "last");
+    }
+
+    #[test]
+    fn a_restore_marks_its_write_but_not_the_expiry_that_it_found() {
+        let marked = ChangeRecord { restored: Some(Box::default()), ..record(ChangeKind::Created) };
+        let [expired, created] = &events(&marked, Images::None)[..] else { panic!() };
+        assert_eq!((expired.get("restored"), created.get("restored")), (None, Some(&json!(true))));
     }
 
     #[test]

@@ -105,6 +105,18 @@ impl SubscriptionInfo {
         self.kinds.contains(&kind.into())
     }
 
+    /// Whether it leaves out some type of change. One with delayed jobs always does, because removals cancel its jobs.
+    pub fn is_limited_by_type(&self) -> bool {
+        self.delays_jobs() || !TYPES.iter().all(|&(_, kind)| self.delivers(kind))
+    }
+
+    /// Whether a change gives it an event or starts a delayed job. `restored` is the mark of a restore's change.
+    pub fn accepts(&self, kind: ChangeKind, restored: Option<&wire::Restored>) -> bool {
+        let Some(restored) = restored else { return self.delivers(kind) };
+        (self.delivers(kind) && (restored.all_subscriptions || !self.is_limited_by_type()))
+            || (self.delays_jobs() && restored.queue_jobs.contains(&self.id))
+    }
+
     /// Whether only certain callers may consume it.
     pub fn names_consumers(&self) -> bool {
         self.consumers.as_ref().is_some_and(|consumers| !consumers.names.is_empty())

@@ -147,6 +147,12 @@ impl wire::Op {
         self.options.as_ref()?.in_steps.as_ref()
     }
 
+    /// Its mark, if a restore makes it.
+    #[doc(hidden)]
+    pub fn restored(&self) -> Option<&wire::Restored> {
+        self.options.as_ref()?.restored.as_deref()
+    }
+
     /// Whether it is one step of a deletion, whose documents apply chooses.
     #[doc(hidden)]
     pub fn is_stepwise(&self) -> bool {

@@ -96,6 +96,9 @@ pub struct ChangeEvent {
     /// Shared by the events of a transaction that spans shards.
     #[schema(required = false)]
     pub transaction: String,
+    /// `true` if a restore in place made the change. Absent otherwise.
+    #[schema(required = false)]
+    pub restored: bool,
     /// `last` on the last event of an atomic write in its shard.
     #[schema(required = false)]
     pub unit: String,

@@ -196,7 +196,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
             OldBody::Erased => Bytes::new(),
         };
         let shown = Record { body, ..old };
-        self.record_change(self.next_slot(), &Change { kind, key: &key, old: Some(&shown), new: None });
+        self.record_change(
+            self.next_slot(),
+            &Change { kind, key: &key, old: Some(&shown), new: None, restored: None },
+        );
         self.write_cascaded(kind, key, &old, None)?;
         Ok(is_visible)
     }
@@ -244,7 +247,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Record { flags: 0, version, expires_ms, body: Bytes::from_static(b"{}") },
             ),
         };
-        self.record_change(slot, &Change { kind, key: &key, old: Some(&old), new: Some(&new) });
+        self.record_change(
+            slot,
+            &Change { kind, key: &key, old: Some(&old), new: Some(&new), restored: None },
+        );
         self.write_cascaded(kind, key, &old, Some(&new))
     }
 

@@ -1,5 +1,7 @@
 //! Delayed jobs: what replaces and cancels them, and that backups and replicas agree on them.
 
+mod restored;
+
 use borough_proto::http_api::format_time;
 
 use super::*;

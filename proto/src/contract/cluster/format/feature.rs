@@ -129,6 +129,8 @@ pub enum Feature {
     KeptWhenIdle,
     /// Apply refuses a write that gives a delayed job an unreadable time.
     CheckedJobTimes,
+    /// The writes of a restore in place are marked, and give no events to subscriptions that are limited by type.
+    RestoredEvents,
 
     // Erasure
     /// Erasure, which includes tracking the stored responses that have documents, and keeping no deleted key.
@@ -290,6 +292,7 @@ impl Feature {
             Self::TextBounds
             | Self::UnicodeFolding
             | Self::CheckedJobTimes
+            | Self::RestoredEvents
             | Self::SharedReferrers
             | Self::RuleChanges
             | Self::CollectionNullRows => V8,
@@ -401,6 +404,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "cascades that delete no document with other targets",
             "changing rules through several routers at once",
             "refusing every write that gives a delayed job an unreadable time",
+            "restoring in place without running jobs again",
         ],
     ),
 ];
