@@ -1,6 +1,7 @@
 """Watches and workers."""
 
 import asyncio
+import dataclasses
 import itertools
 import json
 import signal
@@ -40,6 +41,8 @@ def test_a_watch_reports_changes_and_resumes(db: borough.Client, docs: Docs, id:
     assert (deleted.kind, deleted.document, created.sequence < deleted.sequence) == ("deleted", None, True)
     assert [change.event_id for change in take(partition, 3)] == [created.event_id, merged.event_id, deleted.event_id]
     assert docs.watch(token=watch.token).poll(0) == []
+    assert not created.restored
+    assert dataclasses.replace(created, event={**created.event, "restored": True}).restored
 
     again = docs.watch(token=start, images="none")
     assert (next(again).document, again.token) == (None, start)

@@ -58,6 +58,8 @@ pub struct Change<T> {
     pub etag: Option<Etag>,
     /// Shared by the events of one cross-shard transaction.
     pub transaction: Option<String>,
+    /// Whether a restore in place made the change.
+    pub restored: bool,
     /// The document after the change, if images are recorded.
     pub document: Option<T>,
     /// The document before the change, if both images are recorded.
@@ -76,6 +78,8 @@ struct CloudEvent<T> {
     time: Option<String>,
     etag: Option<String>,
     transaction: Option<String>,
+    #[serde(default)]
+    restored: bool,
     data: Option<Data<T>>,
 }
 
@@ -100,6 +104,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Change<T> {
             time: event.time.as_deref().and_then(parse_time),
             etag: event.etag.map(Etag::from),
             transaction: event.transaction,
+            restored: event.restored,
             document,
             previous,
         })

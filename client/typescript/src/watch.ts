@@ -31,6 +31,8 @@ export interface Change<T> {
   eventId: string;
   /** Orders the changes of one id, as text. */
   sequence: string;
+  /** Whether a restore in place made the change. */
+  restored: boolean;
   /** The whole CloudEvent. */
   event: Record<string, unknown>;
 }
@@ -59,6 +61,7 @@ export function toChange<T>(raw: unknown, revive: Revive): Change<T> {
     etag: event.etag,
     eventId: event.id,
     sequence: event.sequence ?? "",
+    restored: event.restored === true,
     event,
   };
 }

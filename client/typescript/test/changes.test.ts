@@ -36,6 +36,13 @@ test("a watch misses nothing through faults, and resumes at its token", async ()
   const { type, collection, id, sort, data, previous } = last ?? assert.fail();
   assert.deepEqual([type, collection, id, sort, data], ["deleted", "posts", "a", "1", null]);
   assert.equal(previous?.n, 5);
+  assert.equal(last?.restored, false);
+
+  const marks = rewritten((body) => body.replaceAll('"datacontenttype"', '"restored":true,"datacontenttype"'));
+  const marked = await faulty(cluster.url, () => marks)
+    .collection("posts")
+    .watch({ from: "oldest" });
+  assert.equal((await take(marked, 1))[0]?.restored, true);
 });
 
 test("a watch can start with the documents, follow one id, and be stopped", async () => {

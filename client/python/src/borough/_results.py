@@ -136,6 +136,11 @@ class Change(_Keyed, Generic[T]):
     """The whole CloudEvent."""
     _codec: Codec[T] = field(repr=False, compare=False)
 
+    @property
+    def restored(self) -> bool:
+        """Whether a restore in place made the change."""
+        return self.event.get("restored") is True
+
     @cached_property
     def document(self) -> T | None:
         """The document after the change, if there is one and it was recorded."""

@@ -84,6 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_mark_of_a_restore_is_a_header() {
+        let event = r#"{"type":"borough.document.deleted","id":"e","source":"s","restored":true}"#;
+        let change: Change<Json> = serde_json::from_str(event).unwrap();
+        assert!(change.restored);
+        assert_eq!(of(&change, event, true).unwrap().headers["ce_restored"], b"true");
+    }
+
+    #[test]
     fn only_the_removal_of_a_whole_key_can_be_a_tombstone() {
         for (sort, tombstones, value) in
             [("", true, None), ("", false, Some("null")), (r#","sortkey":"a""#, true, Some("null"))]
