@@ -3,9 +3,11 @@
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 mod busy;
+mod customers;
 mod encrypted;
 mod failures;
 mod fixture;
+mod histories;
 mod lost_history;
 mod moments;
 mod partitions;
