@@ -267,6 +267,16 @@ tests:
       - expr: count(ALERTS{alertname="TokenExpires", severity="page", alertstate="firing"})
         eval_time: 3660s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: RestoreUnfinished (page)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="restore_running", instance="leader"}', values: '1x119 0x80'}
+      - {series: 'borough_cluster_conditions{kind="restore_unfinished", instance="leader"}', values: '0x119 1x80'}
+    alert_rule_test: [{eval_time: 64m, alertname: RestoreUnfinished, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="RestoreUnfinished", severity="page", alertstate="firing"})
+        eval_time: 66m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: BackupFailing (warning)
     interval: 30s
     input_series:

@@ -199,6 +199,13 @@ groups:
         annotations:
           summary: The cluster has no backup, or its newest one is older than backup-age-max
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
+      - alert: RestoreUnfinished
+        expr: max(borough_cluster_conditions{kind="restore_unfinished"}) > 0
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A restore has stopped before it finished, and requests to its collections fail
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#an-unfinished-restore'
       - alert: StandbyBehind
         expr: max(borough_cluster_conditions{kind="standby_behind"}) > 0
         for: 5m

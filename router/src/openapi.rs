@@ -206,6 +206,10 @@ impl Modify for AddedMembers {
                         Some("Only in the response to a change: the likely mistakes in new rules."),
                     );
                     collection.properties.insert("warnings".to_owned(), warnings.into());
+                    let restoring = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(
+                        "Only while it belongs to an unfinished restore, so that requests to it get 503.",
+                    ));
+                    collection.properties.insert("restoring".to_owned(), restoring.into());
                 }
                 for (name, what) in
                     [("maxBytes", "the collection"), ("maxPartitionBytes", "each id's documents")]

@@ -3,6 +3,7 @@
 use borough_proto::http_api::format_time;
 use serde::{Serialize, Serializer};
 
+use crate::NotRestored;
 use crate::format::Cut;
 
 pub type Observer<'a> = &'a (dyn Fn(Event) + Sync);
@@ -24,6 +25,8 @@ pub enum Event {
     Notice(String),
     /// Something that may lose data.
     Warning(String),
+    /// Something that was asked for is not back. [`restore`](crate::restore()) returns these instead of passing them on.
+    NotRestored(NotRestored),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]

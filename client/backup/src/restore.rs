@@ -8,11 +8,13 @@ pub(crate) mod install;
 mod outcome;
 pub(crate) mod point;
 mod references;
+mod running;
 mod shards;
 mod subscriptions;
 pub(crate) mod versions;
 
 use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
@@ -21,17 +23,15 @@ use borough_proto::format::{self, Feature};
 use borough_proto::positions::HashRange;
 use borough_proto::wire;
 
-use self::choice::{choose, fingerprint, select, subscriptions_using};
+use self::choice::{Unfinished, choose, fingerprint, select, subscriptions_using};
 pub(crate) use self::definitions::{violations, wait_for_index, wait_unless_blocked};
 use self::install::{Claims, Installer};
-pub use self::outcome::Restored;
-use self::outcome::warn_of_newer_collections;
+pub use self::outcome::{NotRestored, Restored};
 use self::point::Scope;
-use crate::format::{Collection, Subscription, sha256};
+use crate::format::{Collection, Subscription};
 use crate::plan::{Plan, refuse_damage};
-use crate::retention::{self, MARK_LIFETIME};
 use crate::verify::visit_files;
-use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms};
+use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms, without_hint};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
 
@@ -39,6 +39,10 @@ const POLL_EVERY: Duration = Duration::from_millis(100);
 #[non_exhaustive]
 pub struct RestoreOptions {
     pub point: Point,
+    /// The words that gave a [`Point::Moment`], such as `10m ago`. The same words resume an unfinished restore.
+    pub typed_time: Option<String>,
+    /// The flags besides `--from` that open the storage, for the command that finishes an unfinished restore.
+    pub storage_flags: Vec<String>,
     /// Restore only this collection.
     pub collection: Option<String>,
     /// The new name of `collection`.
@@ -66,71 +70,51 @@ impl RestoreOptions {
     }
 }
 
-/// Restores a cut, or resumes the unfinished restore with the same options.
+/// Restores a cut, or resumes the unfinished restore with the same options. Check [`Restored::not_restored`].
 pub async fn restore(
     client: &BackupClient,
     storage: &Storage,
     options: &RestoreOptions,
     observer: Observer<'_>,
 ) -> Result<Restored> {
-    let plan = Box::pin(point::plan(client, storage, options.point, options.scope(), observer)).await?;
-    let now_ms = cluster_time_ms(client).await?;
-    let (plan, unfinished) = Box::pin(choose(client, storage, options, plan)).await?;
+    let not_restored = Mutex::new(Vec::new());
+    let listed = || not_restored.lock().unwrap_or_else(PoisonError::into_inner);
+    let observer: Observer<'_> = &|event| match event {
+        Event::NotRestored(one) => listed().push(one),
+        event => observer(event),
+    };
+    let (plan, unfinished) = Box::pin(choose(client, storage, options, observer)).await?;
     let cut = &plan.cut;
     plan.check_pin(options.pin.as_deref())?;
     let is_chosen = |name: &str| options.collection.as_ref().is_none_or(|only| only == name);
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);
         between.doubt(cut.number, is_chosen, observer);
-        if options.collection.is_none() {
-            warn_of_newer_collections(&*client.map().await?, cut, observer);
-        }
-    }
-    for name in cut.restoring.iter().filter(|name| is_chosen(name)) {
-        observer(Event::Warning(format!(
-            "this backup lacks collection {name}, which was restored after its chain began, or deleted after a restore"
-        )));
     }
     let collections = select(cut, options)?;
     let subscriptions = subscriptions::select(cut, options);
-    let restored = Restored {
-        cut: cut.number,
-        time_ms: cut.time_ms,
-        collections: collections.iter().map(|collection| collection.name.clone()).collect(),
-        subscriptions: subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
-    };
-    if collections.is_empty() {
-        return Ok(restored);
-    }
     let job = Job { client, storage, options, observer, plan: &plan, collections, subscriptions };
     match unfinished {
         Some(_) => observer(Event::Notice(format!("resuming the restore of cut {}", cut.number))),
         // Refuse now, not after the verification.
         None => drop(job.replaced().await?),
     }
-    if let Some(mut warning) = cut.time_warning(now_ms) {
+    if let Some(mut warning) = cut.time_warning(cluster_time_ms(client).await?) {
         // It takes a cut that says which shards were ahead.
         if cut.times_ahead.is_some() {
             warning += "; with --expiry remaining, the documents count from the restore instead";
         }
         observer(Event::Warning(warning));
     }
-    let target = format!("{} {}", client.map().await?.cluster_id(), fingerprint(cut, options));
-    let mark = format!("{}/restores/{:.16}", cut.chain, sha256(target.as_bytes()));
-    // Errors are ignored because the backup may be read-only.
-    drop(storage.write(&mark, Vec::new()).await);
-    let mut work = Box::pin(job.run(unfinished));
-    let result = loop {
-        match tokio::time::timeout(MARK_LIFETIME / 4, &mut work).await {
-            Ok(result) => break result,
-            Err(_) => drop(storage.write(&mark, Vec::new()).await),
-        }
-    };
-    // The mark stays if there may be something to resume.
-    if result.is_ok() || client.map().await?.wire().restores.is_empty() {
-        drop(retention::release(storage, &cut.chain, &mark).await);
-    }
-    result.map(|()| restored)
+    Box::pin(job.with_marks(job.run(unfinished))).await?;
+    let not_restored = listed().clone();
+    Ok(Restored {
+        cut: cut.number,
+        time_ms: cut.time_ms,
+        collections: job.collections.iter().map(|collection| collection.name.clone()).collect(),
+        subscriptions: job.subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
+        not_restored,
+    })
 }
 
 struct Job<'a> {
@@ -144,10 +128,29 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    async fn run(&self, unfinished: Option<u64>) -> Result<()> {
+    async fn run(&self, unfinished: Option<Unfinished>) -> Result<()> {
+        let is_new = unfinished.is_none();
+        let (name, started_ms) = if let Some(Unfinished { name, started_ms }) = unfinished {
+            self.with_lease(&name, Box::pin(self.verify())).await?;
+            (name, started_ms)
+        } else {
+            let bytes = Box::pin(self.verify()).await?;
+            Box::pin(shards::create(self.client, bytes, self.observer)).await?;
+            let started_ms = cluster_time_ms(self.client).await?;
+            (choice::name(self.storage, self.options, self.plan, started_ms), started_ms)
+        };
+        let begin = Box::pin(self.prepare(is_new)).await?;
+        let restore = self.with_lease(&name, Box::pin(self.begin_and_fill(&name, begin, started_ms))).await?;
+        self.lease(&name, Duration::ZERO).await;
+        Box::pin(self.report(&restore))
+            .await
+            .context("the restore has finished, but its result was not checked")
+    }
+
+    /// Verifies all files first, although they are then read twice. Otherwise `--replace` could delete a collection and
+    /// then meet a damaged file. Returns about how many bytes the documents take.
+    async fn verify(&self) -> Result<u64> {
         let cut = &self.plan.cut;
-        // All files are verified first, although they are then read twice. Otherwise `--replace` could delete
-        // a collection and then meet a damaged file.
         let indexes = self.collections.iter().map(|collection| {
             (collection.id, collection.indexes.iter().map(|index| index.info(collection.id)).collect())
         });
@@ -156,15 +159,12 @@ impl Job<'_> {
         let damage =
             visit_files(self.storage, self.plan, true, self.observer, |record| size.add(record)).await?;
         refuse_damage(cut.number, &damage)?;
-        if unfinished.is_none() {
-            Box::pin(shards::create(self.client, size.bytes(), self.observer)).await?;
-        }
+        Ok(size.bytes())
+    }
+
+    /// The last checks and backups before the cluster is changed.
+    async fn prepare(&self, is_new: bool) -> Result<wire::BeginRestore> {
         let replaced = self.replaced().await?;
-        let started_ms = match unfinished {
-            Some(started_ms) => started_ms,
-            None => cluster_time_ms(self.client).await?,
-        };
-        let name = format!("{}-{started_ms}-{}", cut.number, fingerprint(cut, self.options));
         let map = self.client.map().await?;
         // An older meta leader would drop the options that it does not know.
         let formats = self.collections.iter().map(Collection::data_format);
@@ -173,33 +173,35 @@ impl Job<'_> {
         if needed > Feature::Backups.format() {
             format::check_definitions(map.wire(), needed).map_err(anyhow::Error::msg)?;
         }
-        let affected: BTreeSet<_> =
-            replaced.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
         let begin = wire::BeginRestore {
             collections: self.collections.iter().map(Collection::info).collect(),
             replaces: replaced,
             subscriptions: self.subscriptions.iter().map(Subscription::restored).collect(),
         };
-        if unfinished.is_none() && !(self.options.is_copy() && begin.replaces.is_empty()) {
+        if is_new && !(self.options.is_copy() && begin.replaces.is_empty()) {
             self.save_changes(&begin.replaces).await?;
         }
-        let restore = self.client.begin_restore_of(&name, begin).await?;
+        Ok(begin)
+    }
+
+    async fn begin_and_fill(
+        &self,
+        name: &str,
+        begin: wire::BeginRestore,
+        started_ms: u64,
+    ) -> Result<wire::Restore> {
+        let map = self.client.map().await?;
+        let affected: BTreeSet<_> =
+            begin.replaces.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
+        let restore = self.client.begin_restore_of(name, begin).await?;
         for name in affected.into_iter().filter(|name| self.subscriptions.iter().all(|own| own.name != *name))
         {
             let text = format!("subscription {name} used a replaced collection; create it again afterwards");
             (self.observer)(Event::Notice(text));
         }
-        self.fill(&restore, started_ms).await.with_context(|| {
-            format!("the restore of cut {} is unfinished; run the same command to resume it", cut.number)
-        })?;
-        let map = self.client.map().await?;
-        for subscription in &self.subscriptions {
-            (self.observer)(Event::Notice(subscriptions::report(subscription, &restore.subscriptions, &map)));
-        }
-        for text in references::unchecked(&map, &restore) {
-            (self.observer)(Event::Notice(text));
-        }
-        Ok(())
+        let filled = Box::pin(self.fill(&restore, started_ms)).await;
+        filled.context("the restore is unfinished; run the same command to resume it")?;
+        Ok(restore)
     }
 
     fn is_subscribed(&self, collection: &Collection) -> bool {
@@ -263,9 +265,14 @@ impl Job<'_> {
         if !self.client.map().await?.has(Feature::ChainGaps) {
             return Box::pin(worker.save_changes()).await;
         }
-        if self.options.replace && !replaced.is_empty() {
-            // A failure is ignored, because this location need not have a chain of this cluster, or be writable.
-            drop(Box::pin(worker.cover(replaced)).await);
+        // This location need not have a chain of this cluster, or be writable.
+        if self.options.replace
+            && !replaced.is_empty()
+            && let Err(error) = Box::pin(worker.cover(replaced)).await
+        {
+            let error = without_hint(&error);
+            let reason = error.split([';', '\n']).next().unwrap_or_default();
+            (self.observer)(Event::Warning(format!("these backups cannot undo this restore: {reason}")));
         }
         Ok(())
     }

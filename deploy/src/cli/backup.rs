@@ -98,6 +98,7 @@ pub struct BackupArgs {
 ///
 /// Verifies the files first, and changes nothing if one is damaged. The cluster may have any number of nodes and
 /// shards. A collection is unavailable until it is restored. If interrupted, run the same command again.
+/// Exits with 1 and lists what is not back, unless everything is.
 ///
 /// With --partition, it instead puts one id's documents back by ordinary writes, while the cluster keeps serving. It
 /// shows what would change, and asks first.
@@ -113,8 +114,8 @@ pub struct RestoreArgs {
     pub cut: Option<u64>,
     /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), RFC 3339, Unix time or '10m ago'. If it is after
     /// the last cut, an incremental backup is taken first
-    #[arg(long, value_name = "TIME", value_parser = instant, conflicts_with = "cut")]
-    pub at: Option<u64>,
+    #[arg(long, value_name = "TIME", value_parser = typed_time, conflicts_with = "cut")]
+    pub at: Option<TypedTime>,
     /// Always refused, with the flags to use instead
     #[arg(long, hide = true, value_parser = removed_time)]
     pub time: Option<u64>,
@@ -291,6 +292,17 @@ impl NodeAccess {
             list.split(',').map(str::trim).filter(|addr| !addr.is_empty()).map(str::to_owned).collect()
         })
     }
+}
+
+/// A time with the words that named it. Words such as `10m ago` name a later time when a command is repeated.
+#[derive(Debug, Clone)]
+pub struct TypedTime {
+    pub time_ms: u64,
+    pub text: String,
+}
+
+fn typed_time(text: &str) -> Result<TypedTime, String> {
+    Ok(TypedTime { time_ms: instant(text)?, text: text.to_owned() })
 }
 
 fn removed_time(_: &str) -> Result<u64, &'static str> {

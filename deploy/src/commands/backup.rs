@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{BackupArgs, BackupCommand, BucketArgs, Expiry, RestoreArgs};
-use crate::exit::warn;
+use crate::exit::{mask_password, warn};
 use crate::hints::explain;
 use crate::shutdown;
 use metrics::Metrics;
@@ -185,10 +185,13 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     }
     let output = Output::new(args.source.json)?;
     let mut options = RestoreOptions::default();
-    options.point = args.cut.map(Point::Cut).or(args.at.map(Point::Moment)).unwrap_or_default();
+    options.point =
+        args.cut.map(Point::Cut).or(args.at.as_ref().map(|at| Point::Moment(at.time_ms))).unwrap_or_default();
     if let Some(id) = &args.partition {
         return Box::pin(partition::restore(&connection, &storage, id, options.point, &args, &output)).await;
     }
+    options.typed_time = args.at.as_ref().map(|at| at.text.clone());
+    options.storage_flags = storage_flags(&args.source.bucket)?;
     options.pin = args.pin;
     options.collection = args.collection;
     options.rename = args.rename;
@@ -204,12 +207,23 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     let observer = |event| output.show(event);
     let restored =
         Box::pin(borough_backup::restore(&connection.client, &storage, &options, &observer)).await?;
-    let names = if restored.collections.is_empty() {
-        "no collections".into()
-    } else {
-        restored.collections.join(", ")
-    };
+    let names = restored.collections.join(", ");
     let what = if args.at.is_some() { "the state".to_owned() } else { format!("cut {}", restored.cut) };
     let text = format!("restored {what} of {}: {names}", format_time(restored.time_ms));
-    output.result("restored", &restored, &text)
+    // A closed stdout is no failure, so it must not hide one.
+    let printed = output.result("restored", &restored, &text);
+    let problems = Vec::from_iter(restored.not_restored.iter().map(|one| one.message.as_str())).join("\n  ");
+    ensure!(problems.is_empty(), "the restore has finished, but not everything is as it was:\n  {problems}");
+    printed
+}
+
+/// These flags as they work in any directory. The cluster shows them, so they must hold no secret.
+fn storage_flags(bucket: &BucketArgs) -> Result<Vec<String>> {
+    let mut flags = Vec::new();
+    flags.extend(bucket.endpoint.iter().flat_map(|url| ["--endpoint".to_owned(), mask_password(url)]));
+    flags.extend(bucket.instance_role.then(|| "--instance-role".to_owned()));
+    for file in &bucket.key_file {
+        flags.extend(["--key-file".to_owned(), std::path::absolute(file)?.display().to_string()]);
+    }
+    Ok(flags)
 }

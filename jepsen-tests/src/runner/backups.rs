@@ -107,7 +107,8 @@ impl Backups {
         let mut options = RestoreOptions::default();
         options.point = Point::Cut(cut);
         let connection = connect(target.seeds(), None, None, PATIENCE)?;
-        Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
+        let restored = Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
+        ensure!(restored.not_restored.is_empty(), "{:?}", restored.not_restored);
         let documents = self.documents(cut).await?;
         if let Some(site) = combined {
             Box::pin(combined::audit_restored(site, target.http(), &contents(&documents)?)).await?;

@@ -95,6 +95,7 @@ function browser(collection, params) {
   run(first);
   return card(name, [
     sizes,
+    collection.restoring && badge("warning", "restoring"),
     sortKey && badge("", "sorted"),
     defaultTtl && badge("", `TTL ${defaultTtl}`),
     may("schema") && [

@@ -19,7 +19,7 @@ interface Key { collection: string; id: string; sort?: string }
 interface Stored { text: string; etag: string; expires?: string }
 interface Collection {
   name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean;
-  maxBytes?: number; maxPartitionBytes?: number; rules?: Values;
+  maxBytes?: number; maxPartitionBytes?: number; rules?: Values; restoring?: boolean;
 }
 interface Index {
   name: string; unique?: boolean; scope: string; where?: string; state: string; operation: string;

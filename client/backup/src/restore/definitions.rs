@@ -26,27 +26,8 @@ impl Job<'_> {
         required.extend(Box::pin(self.create_references(restore)).await?);
         (self.observer)(Event::Phase(Phase::Indexes, required.len()));
         for info in required {
-            match info.reference {
-                Some(_) => wait_unless_blocked(self.client, &info).await?,
-                None if self.plan.between.is_some() => self.check_again(&info).await?,
-                None => wait_for_index(self.client, &info).await?,
-            }
+            wait_unless_blocked(self.client, &info).await?;
             (self.observer)(Event::Step);
-        }
-        Ok(())
-    }
-
-    /// Waits for an index, but only warns if documents violate it. At a moment between two cuts, the index may have
-    /// been deleted or not yet built, so such documents do not mean that the backup is damaged.
-    async fn check_again(&self, index: &wire::IndexInfo) -> Result<()> {
-        wait_unless_blocked(self.client, index).await?;
-        let map = self.client.map().await?;
-        let index = find(&map, index)?;
-        if index.state() != wire::IndexState::Ready {
-            (self.observer)(Event::Warning(format!(
-                "{} is not ready, because documents of that moment violate it; `borough cluster status` lists them",
-                index.label(map.wire())
-            )));
         }
         Ok(())
     }

@@ -41,7 +41,7 @@ pub(crate) async fn plan(
         // repeated.
         let time = format_time(time_ms);
         observer(Event::Notice(format!(
-            "restoring the state of {time}; to resume after an interruption, use --at {time}"
+            "restoring the state of {time}; to name the same moment later, use --at {time}"
         )));
         // This machine's clock may be a little ahead of the cluster's, which dates the cut.
         sleep(Duration::from_millis(time_ms.saturating_sub(now_ms))).await;

@@ -11,7 +11,7 @@ use anyhow::Result;
 use borough_proto::ClusterMap;
 use borough_proto::format::Feature;
 use borough_proto::query::definition::check_reference;
-use borough_proto::wire::{self, IndexInfo, IndexState};
+use borough_proto::wire::{self, IndexInfo};
 
 use super::Job;
 use crate::Event;
@@ -38,13 +38,14 @@ impl Job<'_> {
                         }
                     }
                     // The documents matter more than their reference.
-                    Err(reason) => (self.observer)(Event::Warning(format!(
-                        "reference {}/{} is not restored: {reason}\nhint: once its target is in place, create it again \
-                         as {}",
-                        collection.name,
-                        reference.name,
-                        serde_json::to_string(&reference.definition)?
-                    ))),
+                    Err(reason) => {
+                        let name = format!("{}/{}", collection.name, reference.name);
+                        let message = format!(
+                            "reference {name} is not restored: {reason}; once its target is in place, create it again as {}",
+                            serde_json::to_string(&reference.definition)?
+                        );
+                        (self.observer)(Event::not_restored("reference", &name, message));
+                    }
                 }
             }
         }
@@ -92,20 +93,4 @@ fn resolve(
     let info = reference.info(source, target);
     check_reference(map.wire(), &info).map_err(|invalid| invalid.to_string())?;
     Ok(info)
-}
-
-/// One line for each reference from or to a restored collection that is still being checked.
-pub(super) fn unchecked(map: &ClusterMap, restore: &wire::Restore) -> Vec<String> {
-    let describe = |info: &IndexInfo| {
-        let is_touched = restore.closes(info.enforced()?.target) || restore.closes(info.collection);
-        (is_touched && info.state() != IndexState::Ready).then(|| {
-            let state = if info.enforce_at_once { "stays enforced, but may have orphans until" } else { "is enforced once" };
-            format!(
-                "{} {state} operation {} has checked its documents; `borough cluster status` lists any orphans",
-                info.label(map.wire()),
-                info.operation
-            )
-        })
-    };
-    map.wire().indexes.iter().filter_map(describe).collect()
 }

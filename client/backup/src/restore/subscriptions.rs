@@ -3,6 +3,7 @@
 use borough_proto::ClusterMap;
 
 use super::RestoreOptions;
+use crate::Event;
 use crate::format::{Cut, Subscription, sha256};
 
 const NAME_BYTES_MAX: usize = 64;
@@ -36,25 +37,27 @@ fn name_of_copy(subscription: &str, collection: &str) -> String {
 }
 
 /// What became of a subscription in the cluster with `map`. The restore has created those with the `ids`.
-pub fn report(subscription: &Subscription, ids: &[u64], map: &ClusterMap) -> String {
+pub fn report(subscription: &Subscription, ids: &[u64], map: &ClusterMap) -> Event {
     let Subscription { name, collection, dead_letters, missing, .. } = subscription;
     let Some(info) = map.subscription(name).filter(|info| ids.contains(&info.id)) else {
-        return format!(
-            "subscription {name} was deleted during the restore, so its events were not restored"
-        );
+        let message =
+            format!("subscription {name} was deleted during the restore, so its events were not restored");
+        return Event::not_restored("subscription", name, message);
     };
-    let mut text = format!("restored subscription {name} of collection {collection}");
     if let Some(dead_letters) = dead_letters
         && info.dead_letters == 0
     {
-        text += &format!(
-            "; it retries events for ever, because no collection {dead_letters} can take its dead letters"
+        let message = format!(
+            "subscription {name} has its events, but retries them for ever, because no collection {dead_letters} can take \
+             its dead letters; create that collection, and set the option again"
         );
+        return Event::not_restored("subscription", name, message);
     }
+    let mut text = format!("restored subscription {name} of collection {collection}");
     if *missing > 0 {
         text += &format!("; it had dropped {missing} events before the cut");
     }
-    text
+    Event::Notice(text)
 }
 
 #[cfg(test)]
@@ -62,15 +65,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_subscription_that_was_recreated_meanwhile_is_not_reported_as_restored() {
+    fn a_subscription_that_was_recreated_or_lacks_its_dead_letters_is_not_restored() {
         let info =
             borough_proto::wire::SubscriptionInfo { id: 7, name: "s".to_owned(), ..Default::default() };
         let map = borough_proto::wire::ClusterMap { subscriptions: vec![info], ..Default::default() };
         let map = ClusterMap::try_from(map).unwrap();
         let mut subscription = Subscription::default();
         subscription.name.push('s');
-        assert!(report(&subscription, &[7], &map).starts_with("restored"));
-        assert!(report(&subscription, &[6], &map).contains("not restored"));
+        assert!(matches!(report(&subscription, &[7], &map), Event::Notice(_)));
+        assert!(matches!(report(&subscription, &[6], &map), Event::NotRestored(_)));
+        subscription.dead_letters = Some("dead".to_owned());
+        assert!(matches!(report(&subscription, &[7], &map), Event::NotRestored(_)));
     }
 
     #[test]

@@ -77,6 +77,8 @@ impl Standby<'_> {
             time_ms: round.time_ms,
             collections: map.wire().collections.iter().map(|info| info.name.clone()).collect(),
             subscriptions: map.wire().subscriptions.iter().map(|info| info.name.clone()).collect(),
+            erased: 0,
+            not_restored: Vec::new(),
         };
         Ok(Promoted { restored, repeated, caveats })
     }

@@ -51,6 +51,7 @@ impl Output {
             Event::Notice(text) => self.notice(&text),
             // On stderr also with --json, like the warnings of other commands.
             Event::Warning(text) => self.bar.suspend(|| say(&format!("warning: {text}"))),
+            Event::NotRestored(one) => self.show(Event::Warning(one.message)),
             _ => {}
         }
     }

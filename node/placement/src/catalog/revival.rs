@@ -42,12 +42,17 @@ pub(crate) fn obstacle(map: &wire::ClusterMap, nodes: &[u64]) -> Option<String> 
     }
     // Both keep their progress by shard, and would not notice that a shard has lost some of it.
     let restore = map.restores.first().map(|restore| match restore.standby {
-        Some(_) => "this cluster is a standby; replace it with a new one, which loads the backups again",
-        None => "a restore is unfinished; delete its collections, and run it again after the revival",
+        Some(_) => {
+            "this cluster is a standby; replace it with a new one, which loads the backups again".to_owned()
+        }
+        None => format!(
+            "a restore is unfinished; delete its {}, and run it again after the revival",
+            restore.collection_names(map)
+        ),
     });
     let is_lost = |replica: &wire::ReplicaInfo| nodes.contains(&replica.node);
     let meta = map.meta.as_ref().filter(|meta| lacks_quorum(meta, is_lost));
-    restore.or(meta.map(|_| "the meta group has no quorum without these nodes")).map(str::to_owned)
+    restore.or(meta.map(|_| "the meta group has no quorum without these nodes".to_owned()))
 }
 
 /// With `allow_empty`, the shards that it names may start empty. No other shard may, whatever happens to it later.

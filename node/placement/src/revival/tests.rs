@@ -105,8 +105,14 @@ fn only_silent_nodes_that_cost_a_quorum_are_given_up() {
         let refused = lost(down, named).unwrap_err();
         assert!(refused.contains(refusal), "{down:?}, {named:?}: {refused}");
     }
-    let restoring = wire::ClusterMap { restores: vec![wire::Restore::default()], ..map.wire().clone() };
-    assert!(lost_shards(&restoring, &silent(&[6, 7]), &[6, 7]).unwrap_err().contains("a restore"));
+    let restoring = wire::ClusterMap {
+        restores: vec![wire::Restore { collections: vec![9], ..Default::default() }],
+        collections: vec![wire::CollectionInfo { id: 9, name: "orders".to_owned(), ..Default::default() }],
+        ..map.wire().clone()
+    };
+    assert!(
+        lost_shards(&restoring, &silent(&[6, 7]), &[6, 7]).unwrap_err().contains("its collection orders,")
+    );
 }
 
 #[test]

@@ -31,6 +31,7 @@ mod jobs;
 mod large_tests;
 mod nodes;
 mod quotas;
+mod restores;
 mod revival;
 mod shards;
 mod standby;
@@ -73,6 +74,7 @@ const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     tokens::conditions,
     zones::conditions,
     backups::conditions,
+    restores::conditions,
     standby::conditions,
 ];
 

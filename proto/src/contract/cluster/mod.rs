@@ -7,6 +7,7 @@ pub mod key;
 #[doc(hidden)]
 pub mod membership;
 pub mod replicas;
+mod restore;
 #[doc(hidden)]
 pub mod shard_count;
 pub mod standby;

@@ -64,6 +64,8 @@ fn of(id: Id, severity: Severity) -> Impact {
         | Id::JOBS_AT_RISK
         | Id::BACKLOG_FILLING
         | Id::KEYS_EVICTED
+        | Id::RESTORE_RUNNING
+        | Id::RESTORE_UNFINISHED
         | Id::TIME_AHEAD => Impact::None,
         // These concern the future, the speed, or the loss of more than single nodes.
         Id::DISK_FILLING

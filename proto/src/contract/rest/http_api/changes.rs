@@ -94,6 +94,9 @@ pub struct CollectionDetails {
     /// Conditions, by name, on the document that a write would store.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub rules: BTreeMap<String, String>,
+    /// It belongs to an unfinished restore, so requests to it get 503.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restoring: bool,
     /// Only in the response to a change: the likely mistakes in new rules.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
@@ -107,6 +110,7 @@ impl CollectionDetails {
             max_bytes: info.max_bytes,
             max_partition_bytes: info.max_partition_bytes,
             rules: info.rules_by_name(),
+            restoring: map.restore_of(info.id).is_some_and(|restore| restore.standby.is_none()),
             warnings: Vec::new(),
         }
     }
@@ -120,6 +124,7 @@ impl From<Collection> for CollectionDetails {
             max_bytes: None,
             max_partition_bytes: None,
             rules: BTreeMap::new(),
+            restoring: false,
             warnings: Vec::new(),
         }
     }

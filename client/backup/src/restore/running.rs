@@ -1,0 +1,69 @@
+//! Shows that a restore is running: marks in the storage keep its files from `--keep`, and a lease in the catalog keeps
+//! the cluster from raising an alarm. A restore is urgent, so it goes on if either fails.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::Result;
+use tokio::time::{sleep, timeout};
+
+use super::{Job, fingerprint};
+use crate::Chain;
+use crate::format::sha256;
+use crate::retention::{self, MARK_LIFETIME};
+
+const LEASE_TTL: Duration = Duration::from_secs(30);
+const RENEW_EVERY: Duration = Duration::from_secs(5);
+
+impl Job<'_> {
+    /// Runs `work` while the chains that it reads are marked. The storage may be read-only.
+    pub(super) async fn with_marks(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
+        let (storage, cut) = (self.storage, &self.plan.cut);
+        // A moment between two chains needs both.
+        let listed = Chain::list(storage).await?.into_iter().filter(|chain| chain.cuts.contains(&cut.number));
+        let chains: BTreeSet<_> = listed.map(|chain| chain.name).chain([cut.chain.clone()]).collect();
+        let target = format!("{} {}", self.client.map().await?.cluster_id(), fingerprint(cut, self.options));
+        let mark = |chain: &str| format!("{chain}/restores/{:.16}", sha256(target.as_bytes()));
+        let mut work = Box::pin(work);
+        let result = loop {
+            for chain in &chains {
+                drop(storage.write(&mark(chain), Vec::new()).await);
+            }
+            if let Ok(result) = timeout(MARK_LIFETIME / 4, &mut work).await {
+                break result;
+            }
+        };
+        // The marks stay if there may be something to resume.
+        if result.is_ok() || self.client.map().await.is_ok_and(|map| map.wire().restores.is_empty()) {
+            for chain in &chains {
+                drop(retention::release(storage, chain, &mark(chain)).await);
+            }
+        }
+        result
+    }
+
+    /// Runs `work` under the lease of the restore `name`. The lease outlasts it, unless it fails.
+    pub(super) async fn with_lease<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+        self.lease(name, LEASE_TTL).await;
+        let mut work = Box::pin(work);
+        let result = loop {
+            let renew = async {
+                sleep(RENEW_EVERY).await;
+                self.lease(name, LEASE_TTL).await;
+            };
+            tokio::select! {
+                result = &mut work => break result,
+                () = renew => {}
+            }
+        };
+        if result.is_err() {
+            self.lease(name, Duration::ZERO).await;
+        }
+        result
+    }
+
+    /// All commands are the same holder, so that a repeated one need not wait for the lease of a killed one.
+    pub(super) async fn lease(&self, name: &str, ttl: Duration) {
+        drop(timeout(RENEW_EVERY, Box::pin(self.client.lease(name, "restore", ttl))).await);
+    }
+}
