@@ -287,6 +287,16 @@ tests:
       - expr: count(ALERTS{alertname="BackupFailing", severity="warning", alertstate="firing"})
         eval_time: 16m
         exp_samples: [{labels: '{}', value: 1}]
+  - name: BackupGap (warning)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="backup_gap", instance="leader"}', values: '1x200'}
+      - {series: 'borough_cluster_conditions{kind="backup_gap", instance="follower"}', values: '0x200'}
+    alert_rule_test: [{eval_time: 14m, alertname: BackupGap, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="BackupGap", severity="warning", alertstate="firing"})
+        eval_time: 16m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: CertificateExpires (warning)
     interval: 30s
     input_series:

@@ -220,6 +220,13 @@ groups:
         annotations:
           summary: The last backup failed, and none has succeeded since
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
+      - alert: BackupGap
+        expr: max(borough_cluster_conditions{kind="backup_gap"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A restored collection is in no backup, or recent moments cannot be restored
+          runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#missing-or-failing-backups'
       - alert: CertificateExpires
         expr: |
           borough_tls_certificate_expiry_timestamp_seconds - time() < 30 * 24 * 3600

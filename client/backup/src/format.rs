@@ -12,6 +12,7 @@
 //! | `CHAIN/cuts/000042.json` | A [`Cut`], with the checksums of its new data files and of the previous cut |
 //! | `CHAIN/pages/FIRST-LAST.N.SUM.gz` | The documents, idempotency records and events of a hash range |
 //! | `CHAIN/pages/changes.N.SUM.gz` | The changes during a full backup, which its cut lists before the others |
+//! | `CHAIN/pages/restored-000042.N.SUM.gz` | The collections that were restored since the previous cut |
 //! | `CHAIN/changes/000042.N.SUM.gz` | Writes, removals and changes of backlogs, in order for each id |
 //! | `CHAIN/progress/` | Where an unfinished full backup resumes |
 //! | `CHAIN/bridge/changes.N.SUM.gz` | The changes between the previous chain's last cut and this chain |
@@ -195,6 +196,8 @@ pub(crate) struct Restores {
     pub installed: Vec<u32>,
     /// A restore replaced collections at this time, so the changes lead to no later moment.
     pub closed_ms: Option<u64>,
+    /// The cut has the pages of the collections that took their place.
+    pub has_restored: bool,
 }
 
 impl Restores {
@@ -266,10 +269,15 @@ impl Cut {
         Ok(())
     }
 
-    /// Whether this increment was taken after a restore had replaced collections. It lacks the new ones, so it only
-    /// serves to restore the moments before that restore.
+    /// Whether this increment lacks the collections with which a restore had replaced others, as below data format 8.
+    /// It only serves to restore the moments before that restore.
     pub(crate) fn is_only_history(&self) -> bool {
-        self.previous.is_some() && self.restores.closed_ms.is_some()
+        self.previous.is_some() && self.restores.closed_ms.is_some() && !self.restores.has_restored
+    }
+
+    /// How the names of the files begin in which it has copied restored collections.
+    pub(crate) fn restored_stem(&self) -> String {
+        format!("{}{}{:06}", self.chain, data::RESTORED, self.number)
     }
 
     /// Its time, or `now_ms` if that time lies in the future.

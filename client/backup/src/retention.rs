@@ -30,7 +30,7 @@ pub fn is_valid_mark(mark: &Entry, now_ms: u64) -> bool {
     between(mark.modified_ms, now_ms) <= MARK_LIFETIME
 }
 
-/// Deletes the chains whose last cut is older than `keep`, once the newest finished chain has been verified. Returns
+/// Deletes the chains that restore no moment of the last `keep`, once the newest finished chain has been verified. Returns
 /// whether it has deleted any. `now_ms` must be the earliest time that any clock tells.
 pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Observer<'_>) -> Result<bool> {
     let mut chains = Chain::all(storage).await?;
@@ -79,10 +79,14 @@ async fn expired<'a>(
     let mut rest = finished.as_slice();
     // The first chain that stays keeps all later ones, whatever their dates.
     while let [chain, later @ ..] = rest
-        && !later.is_empty()
+        && let Some(next) = later.first()
     {
         rest = later;
-        let Some(time_ms) = chain.time_ms(storage, chain.cuts.end - 1).await? else { continue };
+        let Some(mut time_ms) = chain.time_ms(storage, chain.cuts.end - 1).await? else { continue };
+        // With the next chain's bridge, it also restores the moments up to that chain's first cut.
+        if next.head.as_ref().is_ok_and(|head| head.bridge.is_some()) && next.cuts.start == chain.cuts.end {
+            time_ms = time_ms.max(next.time_ms(storage, next.cuts.start).await?.unwrap_or(0));
+        }
         // A chain from the future is at least as old as any later cut.
         let mut believed_ms = Some(time_ms).filter(|&time_ms| !is_future(time_ms, now_ms));
         for next in later {

@@ -353,7 +353,7 @@ impl<'a> Standby<'a> {
         }
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
-                "cut {} lacks collection {name}, which the primary was restoring or has restored as a copy; after a promotion, restore it from an earlier cut, and create any references to it again",
+                "cut {} lacks collection {name}, because of a restore on the primary; if you promote this cut, restore it from an earlier one, and create any references to it again",
                 cut.number
             )));
         }

@@ -17,7 +17,7 @@ use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use crate::Chain;
-use crate::format::{Damage, FILE_BYTES_MAX};
+use crate::format::{Damage, FILE_BYTES_MAX, sha256};
 use crate::keys::Keys;
 use failure::explain;
 pub(crate) use failure::is_full;
@@ -134,6 +134,11 @@ impl Storage {
     /// The same for every spelling of one location.
     pub(crate) fn identity(&self) -> String {
         self.directory.as_ref().map_or_else(|| self.location.clone(), |path| path.display().to_string())
+    }
+
+    /// The name by which the cluster knows the location.
+    pub(crate) fn fingerprint(&self) -> String {
+        format!("{:.16}", sha256(self.identity().as_bytes()))
     }
 
     /// The store would treat a vanished directory as empty.

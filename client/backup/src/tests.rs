@@ -286,6 +286,21 @@ async fn a_time_is_found_across_cuts_from_the_future() {
 }
 
 #[tokio::test]
+async fn a_chain_is_kept_for_the_moments_that_its_bridge_leads_to() {
+    let backup = dated(&[[1, 2, 3], [20, 21, 22]]).await;
+    let newest = Chain::newest(&backup.storage).await.unwrap().unwrap();
+    let bridge = Some(crate::format::Bridge { chain: String::new(), cut: 3, changes: Vec::new() });
+    backup
+        .storage
+        .write_json(&head_file(&newest.name), &Head { bridge, ..newest.head.unwrap() })
+        .await
+        .unwrap();
+    let keep = Duration::from_millis(10 * DAY_MS);
+    assert_eq!(backup.prune_at(keep, 30 * DAY_MS).await.unwrap(), [1, 4]);
+    assert_eq!(backup.prune_at(keep, 30 * DAY_MS + 1).await.unwrap(), [4]);
+}
+
+#[tokio::test]
 async fn wrong_dates_neither_keep_old_chains_nor_delete_young_ones() {
     // The chains, the day on which those older than 10 days are deleted, and the first cuts of those that stay.
     type Case = (&'static [[u64; 3]], u64, &'static [u64]);

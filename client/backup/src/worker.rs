@@ -9,6 +9,8 @@ mod lease;
 mod pages;
 mod pipeline;
 mod reach;
+mod restored;
+mod wake;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use anyhow::{Result, ensure};
 use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::Feature;
+use borough_proto::wire::ChainGap;
 
 use crate::chain::CUTS_MAX;
 use crate::format::{Damage, Head};
@@ -35,7 +38,7 @@ pub struct BackupOptions {
     /// Start a new chain in the first run.
     pub full: bool,
     pub full_every: Duration,
-    /// Delete chains whose last cut is older.
+    /// Delete the chains that restore no moment of this period.
     pub keep: Option<Duration>,
     /// How long the cluster keeps recording changes for the next run.
     pub record_for: Duration,
@@ -69,9 +72,10 @@ pub struct Worker<'a> {
     draining: tokio::sync::Mutex<()>,
     /// The last run succeeded, so the chain's files need no new check.
     succeeded: bool,
-    has_stored: bool,
-    /// The copies that the last run has reported as left out.
-    left_out: Vec<String>,
+    /// The last cut that this worker has stored.
+    stored: Option<CutSummary>,
+    /// The next run is early because of a restore.
+    follows_restore: bool,
 }
 
 impl<'a> Worker<'a> {
@@ -90,8 +94,8 @@ impl<'a> Worker<'a> {
             pipeline: Pipeline::new(storage),
             draining: tokio::sync::Mutex::default(),
             succeeded: false,
-            has_stored: false,
-            left_out: Vec::new(),
+            stored: None,
+            follows_restore: false,
         }
     }
 
@@ -108,8 +112,8 @@ impl<'a> Worker<'a> {
         let result = self.lease.hold(self.observer, Box::pin(self.back_up_making_room())).await;
         self.succeeded = result.is_ok();
         let cut = result?;
-        self.options.full = false;
-        if !std::mem::replace(&mut self.has_stored, true) {
+        (self.options.full, self.follows_restore) = (false, false);
+        if self.stored.replace(cut.clone()).is_none() {
             let map = self.client.map().await?;
             if !map.has(Feature::BacklogBackups) && !map.wire().subscriptions.is_empty() {
                 self.notice(
@@ -122,19 +126,12 @@ impl<'a> Worker<'a> {
         restoring.retain(|name| !cut.collections.contains(name));
         for name in &restoring {
             self.notice(format!(
-                "this cut lacks collection {name}, which is being restored; back up again afterwards"
+                "this cut lacks collection {name}, which is being restored; the next backup afterwards includes it"
             ));
         }
-        let copies = Vec::from_iter(cut.left_out.iter().filter(|name| !restoring.contains(*name)).cloned());
-        for name in copies.iter().filter(|name| !self.left_out.contains(name)) {
-            self.notice(format!(
-                "this chain leaves out the restored copy {name}; the next full backup includes it"
-            ));
-        }
-        self.left_out = copies;
         // An old chain may hold the only copy of those collections.
         if let Some(keep) = self.options.keep.filter(|_| restoring.is_empty()) {
-            Box::pin(retention::prune(self.storage, keep, cut.time_ms.min(now_ms()), self.observer)).await?;
+            self.prune(keep).await?;
         }
         Ok(Some(cut))
     }
@@ -151,9 +148,17 @@ impl<'a> Worker<'a> {
         Ok(closed.map(|info| info.name.clone()).collect())
     }
 
-    /// When a restore closed the chain. The cluster still holds its changes.
-    async fn closed_ms(&self, chain: &Chain) -> Result<Option<u64>> {
-        Ok(self.client.map().await?.wire().chain_gaps.get(&chain.name).and_then(|gap| gap.closed_ms))
+    /// What restores have installed since the last cut of `chain`, if anything.
+    async fn gap(&self, chain: &str) -> Result<Option<ChainGap>> {
+        let gap = self.client.map().await?.wire().chain_gaps.get(chain).cloned();
+        Ok(gap.filter(|gap| !gap.collections.is_empty() || gap.closed_ms.is_some()))
+    }
+
+    /// Fails if the chain has a gap that only a new chain can close, as in a cluster below data format 8.
+    async fn check_gap(&self, chain: &Chain) -> Result<()> {
+        let can_close = self.client.map().await?.has(Feature::RestoredPages);
+        ensure!(can_close || self.gap(&chain.name).await?.is_none(), BackupError::ChainLost);
+        Ok(())
     }
 
     fn notice(&self, text: String) {
@@ -167,13 +172,15 @@ impl<'a> Worker<'a> {
             (Err(error), Some(keep)) if is_full(&error) => (error, keep),
             (result, _) => return result,
         };
-        let now_ms = cluster_time_ms(self.client).await?.min(now_ms());
-        if !self.restoring().await?.is_empty()
-            || !Box::pin(retention::prune(self.storage, keep, now_ms, self.observer)).await?
-        {
+        if !self.restoring().await?.is_empty() || !self.prune(keep).await? {
             return Err(error);
         }
         Box::pin(self.back_up()).await
+    }
+
+    async fn prune(&self, keep: Duration) -> Result<bool> {
+        let now_ms = cluster_time_ms(self.client).await?.min(now_ms());
+        Box::pin(retention::prune(self.storage, keep, now_ms, self.observer)).await
     }
 
     async fn back_up(&self) -> Result<CutSummary> {
@@ -269,8 +276,9 @@ impl<'a> Worker<'a> {
         let recorded = &map.wire().backup_chains;
         ensure!(recorded.contains_key(&chain.name), BackupError::ChainLost);
         // An unfinished full backup goes on, because only its cut makes the changes since the previous chain usable.
-        let has_history = chain.cuts.is_empty() && head.bridge.is_some();
-        ensure!(has_history || self.closed_ms(&chain).await?.is_none(), BackupError::ChainLost);
+        if !chain.cuts.is_empty() || head.bridge.is_none() {
+            self.check_gap(&chain).await?;
+        }
         if !self.succeeded {
             retention::check_and_clean(self.storage, &chain).await?;
         }
@@ -288,8 +296,8 @@ impl<'a> Worker<'a> {
 
     async fn start_chain(&self) -> Result<Chain> {
         let old = self.newest_chain().await?;
-        if old.is_none() && self.has_stored {
-            self.notice(format!("the earlier backups in {} are gone; starting a new chain\nhint: check the location, and that its disk is mounted", self.storage));
+        if !self.options.full {
+            self.refuse_vanished(old.as_ref()).await?;
         }
         if old.as_ref().is_some_and(|old| old.head.as_ref().is_ok_and(|head| self.has_other_keys(head))) {
             let keys = self.storage.keys.fingerprints().join(" and ");
@@ -309,8 +317,31 @@ impl<'a> Worker<'a> {
         Ok(chain)
     }
 
+    /// Fails if the location lacks the last cut that was stored there. New backups would probably fill the disk below
+    /// a mount point, and be hidden once the right disk is back.
+    async fn refuse_vanished(&self, newest: Option<&Chain>) -> Result<()> {
+        let last = match self.client.last_cut_in(&self.storage.fingerprint()).await? {
+            // Below data format 8, the cluster does not remember.
+            0 => self.stored.as_ref().map_or(0, |stored| stored.cut),
+            last => last,
+        };
+        ensure!(
+            newest.map_or(1, Chain::next_first) > last,
+            hinted(
+                format!("backups have vanished from {}, where cut {last} was stored", self.storage),
+                "check the location, and that its disk is mounted; to start afresh there, run the backup once with --full"
+            )
+        );
+        Ok(())
+    }
+
     async fn end_chain(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         if let Err(error) = Box::pin(self.add_bridge(old, new)).await {
+            if let Some(last) = old.last().filter(|_| is_lost(&error))
+                && let Some(time_ms) = old.time_ms(self.storage, last).await?
+            {
+                self.client.report_overflow(time_ms).await?;
+            }
             self.notice(format!("the times since the last cut cannot be restored, and a standby will have to load the new chain in full: {error}"));
         }
         self.client.end_chain(&old.name).await?;

@@ -61,7 +61,7 @@ pub struct BackupArgs {
     /// A directory, file:///PATH or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL")]
     pub to: String,
-    /// Keep running, and take a cut at this interval, such as 15m or 1h
+    /// Keep running, and take a cut at this interval, such as 15m or 1h, or earlier to avoid a gap
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub every: Option<Duration>,
     /// Keep running, and take a cut every 10 seconds
@@ -70,14 +70,14 @@ pub struct BackupArgs {
     /// Stop recording changes afterwards. The next backup to this location is a full one
     #[arg(long, conflicts_with_all = ["every", "continuous"])]
     pub one_off: bool,
-    /// Start with a full backup even if an incremental one is possible
+    /// Start with a full backup, even if an incremental one is possible or the location's backups have vanished
     #[arg(long)]
     pub full: bool,
     /// Take a full backup when the last one is this old
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "7d")]
     pub full_every: Duration,
-    /// Delete chains whose last cut is older than this, such as 30d, except the newest [default: delete none]
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    /// Keep every moment of this period, such as 30d, and delete older chains except the newest [default: delete none]
+    #[arg(long, value_name = "DURATION", value_parser = keep)]
     pub keep: Option<Duration>,
     /// Share full backups among N workers. Worker 1 takes the cuts
     #[arg(long, value_name = "K/N", default_value = "1/1")]
@@ -309,6 +309,14 @@ fn removed_time(_: &str) -> Result<u64, &'static str> {
     Err(
         "--time was removed; use --at TIME for the state at that time, or --cut N for a cut that `borough backup list` shows",
     )
+}
+
+/// Someone who means six months by `6m` would lose all older backups.
+fn keep(text: &str) -> Result<Duration, &'static str> {
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit.eq_ignore_ascii_case("m")) {
+        return Err("m may mean minutes or months; write minutes as in 6min, and months in days, as in 180d");
+    }
+    duration(text)
 }
 
 fn pin(text: &str) -> Result<String, &'static str> {

@@ -14,12 +14,13 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use borough_backup::{BackupOptions, Connection, Point, RestoreOptions, Storage, StorageOptions, Worker};
 use borough_proto::exchange::backup::BackupError;
+use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 
 use crate::cli::{BackupArgs, BackupCommand, BucketArgs, Expiry, RestoreArgs};
-use crate::exit::{mask_password, warn};
+use crate::exit::{mask_password, say, warn};
 use crate::hints::explain;
 use crate::shutdown;
 use metrics::Metrics;
@@ -35,8 +36,9 @@ const RETRY_MAX: Duration = Duration::from_secs(300);
 const REPORT_MAX: Duration = Duration::from_secs(3);
 /// For learning early that a restore is not allowed.
 const RIGHT_CHECK_MAX: Duration = Duration::from_secs(5);
+/// How long the backup after a restore may take without an explanation.
+const QUIET_MAX: Duration = Duration::from_secs(5);
 const CHECK_MOUNT: &str = "if you expected earlier backups there, check the location and its mount";
-const WRITE_MONTHS: &str = "m means minutes, so write months in days, such as --keep 180d";
 
 pub async fn run(command: BackupCommand) -> Result<()> {
     match command {
@@ -68,22 +70,8 @@ fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
     Storage::open(location, &options)
 }
 
-/// What `keep` is suspiciously shorter than. A job that cron starts has no `every` to compare with.
-fn longer_than_keep(keep: Duration, every: Option<Duration>) -> Option<&'static str> {
-    if every.is_some_and(|every| keep < every) {
-        return Some("the time between backups");
-    }
-    (60..3600).contains(&keep.as_secs()).then_some("an hour")
-}
-
 async fn back_up(args: &BackupArgs) -> Result<()> {
     let every = args.every.or(args.continuous.then_some(CONTINUOUS));
-    // Not refused, because it is also a way to keep only the newest chain.
-    if let Some(limit) = args.keep.and_then(|keep| longer_than_keep(keep, every)) {
-        warn(&format!(
-            "--keep is shorter than {limit}, so only the newest chain of backups lasts; {WRITE_MONTHS}"
-        ));
-    }
     let tasks = TaskTracker::new();
     let stop = shutdown::on_signal(&tasks)?;
     let storage = match open(&args.to, &args.bucket, true) {
@@ -116,8 +104,9 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     };
     let mut worker = Worker::new(&connection.client, &storage, options, &observer);
     let work = async {
-        // If the storage fails, the run reports that.
+        // From data format 8 on, the cluster knows which locations had backups, and the run fails instead.
         if args.part.is_first()
+            && connection.client.map().await.is_ok_and(|map| !map.has(Feature::RestoredPages))
             && storage.has_chains().await.is_ok_and(|found| !found)
             && nodes::records_backup(&connection, &args.cluster).await
         {
@@ -171,7 +160,7 @@ async fn repeat(
             retry = RETRY_FIRST;
         }
         output.clear();
-        sleep_until(next).await;
+        drop(timeout_at(next, Box::pin(worker.wait_until_needed())).await);
     }
 }
 
@@ -212,6 +201,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     let text = format!("restored {what} of {}: {names}", format_time(restored.time_ms));
     // A closed stdout is no failure, so it must not hide one.
     let printed = output.result("restored", &restored, &text);
+    back_up_restored(&connection, &storage).await;
     let problems = Vec::from_iter(restored.not_restored.iter().map(|one| one.message.as_str())).join("\n  ");
     ensure!(problems.is_empty(), "the restore has finished, but not everything is as it was:\n  {problems}");
     printed
@@ -226,4 +216,22 @@ fn storage_flags(bucket: &BucketArgs) -> Result<Vec<String>> {
         flags.extend(["--key-file".to_owned(), std::path::absolute(file)?.display().to_string()]);
     }
     Ok(flags)
+}
+
+/// Backs up what a restore has installed, if `storage` has this cluster's chain. The restore has succeeded either way.
+async fn back_up_restored(connection: &Connection, storage: &Storage) {
+    let worker = Worker::new(&connection.client, storage, BackupOptions::default(), &drop);
+    let mut work = Box::pin(worker.back_up_restored());
+    let result = if let Ok(result) = timeout(QUIET_MAX, &mut work).await {
+        result
+    } else {
+        say("the restored collections are in service; backing them up, which you can interrupt");
+        work.await
+    };
+    if let Err(error) = result {
+        warn(&format!(
+            "cannot back up the restored collections: {}; unless a backup job is running, run `borough backup run`",
+            borough_backup::without_hint(&error)
+        ));
+    }
 }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::age::is_future;
 use borough_proto::conditions::{Condition, Kind, Severity, without_ids};
-use borough_proto::http_api::{ClusterEvent, EVENTS_MAX};
+use borough_proto::http_api::{ClusterEvent, EVENTS_MAX, format_time};
 use borough_proto::wire;
 use xxhash_rust::xxh3::Xxh3;
 
 const RAISED: &str = "condition_raised";
 const CLEARED: &str = "condition_cleared";
 const BACKUP_FAILED: &str = "backup_failed";
+const BACKUP_OVERFLOWED: &str = "backup_overflowed";
 const MESSAGE_CHARS_MAX: usize = 600;
 
 #[derive(Debug, Clone, Default)]
@@ -125,6 +126,22 @@ impl EventLog {
         if self.backup_failure_since(stored_ms, now_ms).is_none_or(|last| last.message != failed.message) {
             self.extend([failed]);
         }
+    }
+
+    /// Records that no backup has the changes since `since_ms`, because the shards have dropped some.
+    pub fn record_backup_gap(&mut self, since_ms: u64, now_ms: u64) {
+        let (from, to) = (format_time(since_ms), format_time(now_ms));
+        let message = format!(
+            "the changes held for backups overflowed, so the moments from {from} to {to} cannot be restored"
+        );
+        let mut overflowed = event(now_ms, BACKUP_OVERFLOWED, "cluster", &message);
+        overflowed.severity = Some(Severity::Warning);
+        self.extend([overflowed]);
+    }
+
+    /// The last event of [`Self::record_backup_gap`] whose time is not in the future.
+    pub fn last_backup_gap(&self, now_ms: u64) -> Option<&ClusterEvent> {
+        self.0.iter().rfind(|event| event.kind == BACKUP_OVERFLOWED && !is_future(event.time_ms, now_ms))
     }
 
     fn last_backup_failure(&self) -> Option<&ClusterEvent> {

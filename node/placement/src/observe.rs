@@ -659,6 +659,16 @@ impl Observed {
         }
     }
 
+    /// What the shards' leaders report about the holds of backup chains.
+    pub fn chain_holds<'a>(
+        &'a self,
+        map: &'a wire::ClusterMap,
+    ) -> impl Iterator<Item = &'a wire::ChainHolds> {
+        map.shards
+            .iter()
+            .filter_map(move |info| self.leading(ShardId(info.id).into())?.1.chain_holds.as_ref())
+    }
+
     fn leads(&self, (node, replica): &(NodeId, &wire::ReplicaReport)) -> bool {
         replica.leader && self.health(*node) == Health::Up
     }

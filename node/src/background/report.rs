@@ -170,6 +170,9 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
                 .filter(|_| view.is_leader)
                 .map(|machine| machine.backlog_risks.report(&machine.queues.borrow()))
                 .unwrap_or_default(),
+            chain_holds: machine
+                .filter(|_| view.is_leader)
+                .and_then(|machine| machine.chain_holds.lock().clone()),
             engine: node.engine_of(&group).to_wire().into(),
             scrub_index,
             scrub_hash,

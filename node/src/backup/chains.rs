@@ -1,10 +1,13 @@
-//! Gives each backup chain a hold on the change records of every shard, and ends the chains that were abandoned.
+//! Gives each backup chain a hold on the change records of every shard, watches how full the holds are, and ends the
+//! chains that were abandoned.
 //!
 //! A hold is named after the epoch at which its chain started, so a leader with an older map never releases it.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::ShardId;
 use borough_proto::positions::Positions;
 use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, hold_change::Action};
 use tokio::time::{Instant, sleep, timeout};
@@ -13,12 +16,17 @@ use super::chain_lost;
 use crate::clock::now_ms;
 use crate::control::meta_leader;
 use crate::node::Node;
-use crate::state::changes::holds;
+use crate::state::changes::{holds, size_after};
 use crate::transactions::{Host, Leader, scan};
 
 const HOLD_PREFIX: &str = "backup/";
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 const PROPOSE_MAX: Duration = Duration::from_secs(2);
+/// How much of one hold's records a round reads.
+const MEASURE_BYTES_MAX: u64 = 64 << 20;
+
+/// By a shard and the position of a hold: the size of the records after it, and up to which position they are counted.
+type Sizes = HashMap<(ShardId, u64), (u64, u64)>;
 
 /// Creates or moves a chain's hold. A chain in the map proves that the cluster is at the data format for that.
 ///
@@ -73,11 +81,13 @@ async fn propose(
 /// Runs until the node stops. What fails is tried again in the next round.
 pub async fn clean_up(node: Arc<Node>) {
     let rounds = async {
+        let mut sizes = Sizes::new();
         loop {
             sleep(CHECK_EVERY).await;
             expire(&node).await;
+            let known = std::mem::take(&mut sizes);
             for leader in Leader::all(&node, |machine| machine.rules.load().all.is_some()) {
-                drop(release_ended(&node, &leader).await);
+                drop(check_holds(&node, &leader, &known, &mut sizes).await);
             }
         }
     };
@@ -96,15 +106,47 @@ async fn expire(node: &Arc<Node>) {
     }
 }
 
-async fn release_ended(node: &Node, leader: &Leader) -> Result<(), Fault> {
-    let map = leader.map();
-    let has_ended =
-        |epoch: u64| epoch <= map.epoch() && !map.wire().backup_chains.values().any(|&live| live == epoch);
-    for (name, _) in scan(leader, |storage| holds(&storage.space)).await? {
-        if name.strip_prefix(HOLD_PREFIX).is_some_and(|epoch| epoch.parse().is_ok_and(has_ended)) {
+/// Releases the holds of the chains that have ended, and notes which others need a backup. It adds to the `known` sizes
+/// of the previous round, so that each record is read only once.
+async fn check_holds(node: &Node, leader: &Leader, known: &Sizes, sizes: &mut Sizes) -> Result<(), Fault> {
+    let (map, mut found) = (leader.map(), wire::ChainHolds::default());
+    // Before the holds, because trimming may pass a position from which a backup has just moved its hold.
+    let header = leader.machine().header();
+    let half = leader.machine().rules.load().limits.map_or(u64::MAX, |limits| limits.held_bytes_max / 2);
+    for (name, hold) in scan(leader, |storage| holds(&storage.space)).await? {
+        let Some(epoch) = name.strip_prefix(HOLD_PREFIX).and_then(|epoch| epoch.parse::<u64>().ok()) else {
+            continue;
+        };
+        if epoch <= map.epoch() && !map.wire().backup_chains.values().any(|&live| live == epoch) {
             let release = wire::HoldChange { name, action: Action::Release.into(), ..Default::default() };
             propose(node, leader, release, Instant::now() + PROPOSE_MAX).await?;
+        } else if hold.position < header.changes_trimmed {
+            found.overflowed.push(epoch);
+        } else if header.changes_bytes >= half {
+            // The log also has the records of change feeds and of other chains, so its size does not tell.
+            let key = (leader.id(), hold.position);
+            let (bytes, through) = known.get(&key).copied().unwrap_or((0, hold.position));
+            let budget = half.saturating_sub(bytes).min(MEASURE_BYTES_MAX);
+            let (added, through) =
+                scan(leader, move |storage| size_after(&storage.space, through, budget)).await?;
+            sizes.insert(key, (bytes + added, through));
+            found.half_full.extend((bytes + added >= half).then_some(epoch));
         }
     }
+    *leader.machine().chain_holds.lock() = (found != wire::ChainHolds::default()).then_some(found);
     Ok(())
+}
+
+/// On the meta leader: whether some shard's changes for `chain` fill half of their room, or have overflowed it.
+pub fn is_half_full(node: &Node, chain: &str) -> bool {
+    let (map, observed) = (node.map.get(), node.observed.lock());
+    let Some(epoch) = map.wire().backup_chains.get(chain) else { return false };
+    let mut holds = observed.chain_holds(map.wire());
+    holds.any(|holds| holds.half_full.contains(epoch) || holds.overflowed.contains(epoch))
+}
+
+/// The number of the last cut in a backup location, or 0 if the catalog knows of none.
+pub fn last_cut_in(node: &Node, location: &str) -> u64 {
+    let catalog = node.catalog.shared();
+    catalog.stored_cuts.iter().find(|stored| stored.location == location).map_or(0, |stored| stored.cut)
 }

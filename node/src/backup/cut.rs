@@ -97,7 +97,9 @@ fn assemble(
 ) -> Option<wire::Cut> {
     let ranges =
         |map: &wire::ClusterMap| BTreeMap::from_iter(map.shards.iter().map(|info| (info.last, info.id)));
-    let gap = after.chain_gaps.get(chain).cloned().unwrap_or_default();
+    let mut gap = after.chain_gaps.get(chain).cloned().unwrap_or_default();
+    let installed =
+        if after.has(Feature::RestoredPages) { std::mem::take(&mut gap.collections) } else { Vec::new() };
     let left_out = after.collections.iter().filter(|info| gap.collections.contains(&info.id));
     let left_out = left_out.map(|info| info.name.clone()).collect();
     let [before, after] = [before, after].map(|map| (ranges(&map), definitions(map, &gap.collections)));
@@ -116,6 +118,7 @@ fn assemble(
     (before == after).then(|| wire::Cut {
         missing,
         left_out,
+        installed,
         closed_ms: gap.closed_ms,
         positions: Some((&positions).into()),
         time_ms,

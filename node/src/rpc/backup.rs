@@ -116,9 +116,25 @@ impl BackupService {
                 events::record_backup_failure(&self.node, &reason);
                 Ok(done(()))
             }
+            Some(Call::OverflowedSinceMs(since_ms)) => {
+                self.node.observed.lock().events.record_backup_gap(since_ms, now_ms());
+                Ok(done(()))
+            }
+            Some(Call::IsHalfFull(chain)) => {
+                self.ask_meta_leader(|| chains::is_half_full(&self.node, &chain).into()).await
+            }
+            Some(Call::LastCutIn(location)) => {
+                self.ask_meta_leader(|| chains::last_cut_in(&self.node, &location)).await
+            }
             Some(Call::Cut(chain)) => {
                 check_caller(map.wire(), format)?;
                 let reply = self.cuts.take(&self.node, &chain).await?;
+                // An older worker would store those collections without their documents.
+                if !Feature::RestoredPages.is_in(format)
+                    && reply.cut.as_ref().is_some_and(|cut| !cut.installed.is_empty())
+                {
+                    return Ok(chain_lost());
+                }
                 // They may have changed since the first check.
                 if let Some(definitions) = reply.cut.as_ref().and_then(|cut| cut.definitions.as_ref()) {
                     check_caller(definitions, format)?;
@@ -155,6 +171,12 @@ impl BackupService {
                 self.serve_data(leader()?.id(), data_request::Op::Write(wire::Write { command })).await
             }
         }
+    }
+
+    async fn ask_meta_leader(&self, number: impl FnOnce() -> u64) -> Result<wire::BackupReply, Fault> {
+        let meta = self.node.meta().ok_or_else(|| Fault::not_leader(None))?;
+        meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
+        Ok(wire::BackupReply { number: number(), ..Default::default() })
     }
 
     /// Serves `op` as if a router had sent it. It gets a task, because a write must not be given up halfway.
@@ -214,19 +236,22 @@ impl BackupService {
 
 /// Whether taking backups needs `call`. Such a call changes only leases, chains and their holds.
 fn is_part_of_backup(call: Option<&Call>) -> bool {
-    use wire::backup_change::Action::{Lease, RenewChain, StartChain};
+    use wire::backup_change::Action::{Lease, RecordCut, RenewChain, StartChain};
     match call {
         None
         | Some(
             Call::Time(_)
             | Call::Failure(_)
+            | Call::OverflowedSinceMs(_)
+            | Call::IsHalfFull(_)
+            | Call::LastCutIn(_)
             | Call::Cut(_)
             | Call::Hold(_)
             | Call::Page(_)
             | Call::Changes(_),
         ) => true,
         Some(Call::Catalog(change)) => {
-            matches!(change.action, Some(Lease(_) | StartChain(_) | RenewChain(_)))
+            matches!(change.action, Some(Lease(_) | StartChain(_) | RenewChain(_) | RecordCut(_)))
         }
         Some(
             Call::CreateIndex(_)

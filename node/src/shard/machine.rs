@@ -60,6 +60,8 @@ pub struct ShardMachine {
     /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
     pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
     pub(crate) backlog_risks: BacklogRisks,
+    /// What the leader has last found out about the holds of backup chains.
+    pub(crate) chain_holds: Mutex<Option<wire::ChainHolds>>,
     pub indexes: ArcSwap<Indexes>,
     pub(super) outstanding: Outstanding,
     /// Read-locked by each step of an index build, which reads documents' keys and then logs them.
@@ -132,6 +134,7 @@ impl ShardMachine {
             cached_as: Mutex::default(),
             stalls: Mutex::default(),
             backlog_risks: BacklogRisks::default(),
+            chain_holds: Mutex::default(),
             indexes: ArcSwap::default(),
             outstanding: Outstanding::default(),
             rows: RwLock::default(),

@@ -25,7 +25,7 @@ pub use read::{Query, Unreadable, oldest, read_page, scan};
 pub use reserve::read_reserve;
 #[doc(hidden)]
 pub use retention::is_trim_due_under;
-pub use retention::{holds, is_trim_due};
+pub use retention::{holds, is_trim_due, size_after};
 pub use rules::{Rule, Rules};
 
 use crate::apply::{Apply, bytes_u64};

@@ -131,7 +131,7 @@ impl Kinds {
         if let Some(Change::Backup(change)) = &command.change {
             variant!(self, change.action, backup_change::Action:
                 Lease StartChain RenewChain BeginRestore FinishRestore BeginRound AdvanceStandby ForcePromotion
-                BuildIndexes);
+                BuildIndexes RecordCut);
         } else if let Some(Change::Subscription(change)) = &command.change {
             variant!(self, change.action, subscription_change::Action: Put Seek Delete);
         } else if let Some(Change::Security(change)) = &command.change {

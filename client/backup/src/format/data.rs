@@ -39,7 +39,15 @@ pub struct DataFile {
     pub sha256: String,
 }
 
+/// Follows the chain in the names of the pages of restored collections.
+pub(super) const RESTORED: &str = "/pages/restored-";
+
 impl DataFile {
+    /// Whether it holds pages of a collection that was restored after its chain began.
+    pub(crate) fn is_of_restored(&self) -> bool {
+        self.name.contains(RESTORED)
+    }
+
     /// Whether the file may hold a document with this hash. Its name can rule that out in two ways: by the `FIRST-LAST`
     /// range of a page, and by the `LOW_HIGH` digits of a file that has reached its target size.
     pub(crate) fn may_hold(&self, hash: u64) -> bool {

@@ -117,6 +117,9 @@ impl Plan {
             "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
              or --cut {last}"
         );
+        // These pages may have been read after the moment.
+        let too_new = format!("{}.", plan.cut.restored_stem());
+        plan.pages.retain(|file| !file.name.starts_with(&too_new));
         let first_file = plan.changes.len() - plan.last_changes;
         let increment =
             Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
@@ -197,7 +200,7 @@ impl Plan {
 pub(crate) fn refuse_closed(closed_ms: Option<u64>, time_ms: u64) -> Result<()> {
     let Some(closed_ms) = closed_ms.filter(|&closed_ms| closed_ms <= time_ms) else { return Ok(()) };
     bail!(
-        "no backup covers the time between the restore of {} and the next full backup for all collections; nothing was \
+        "no backup covers the time between the restore of {} and the next backup for all collections; nothing was \
          changed\nhint: choose an earlier time, or one of the other collections with --collection",
         format_time(closed_ms)
     )

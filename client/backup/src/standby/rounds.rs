@@ -5,7 +5,7 @@ use borough_proto::age::is_future;
 use borough_proto::positions::HashRange;
 use borough_proto::wire::{self, StandbyRound};
 
-use crate::format::{Bridge, Collection, Damage, Subscription};
+use crate::format::{Bridge, Collection, Damage, DataFile, Subscription};
 use crate::plan::Plan;
 use crate::{Chain, Storage};
 
@@ -87,7 +87,8 @@ pub async fn plan(storage: &Storage, chains: &[Chain], round: &StandbyRound) -> 
     if !round.full && round.first_cut == chain.cuts.start {
         let bridge = bridge(chain).ok_or_else(|| Damage::missing(&format!("{}/bridge", chain.name)))?;
         plan.check_bridge(chain)?;
-        plan.pages.clear();
+        // The bridge and the changes lead to everything else.
+        plan.pages.retain(DataFile::is_of_restored);
         plan.changes.splice(..0, bridge.changes.clone());
     }
     Ok((plan, cluster))

@@ -5,11 +5,8 @@
 //! bridge until the restored copies are added to it, and none crosses it if live collections were replaced.
 
 use anyhow::{Result, ensure};
-use borough_proto::wire::CopyRecord;
-use futures::{StreamExt as _, stream};
 
 use super::Worker;
-use super::cut::fill_files;
 use crate::chain::head_file;
 use crate::format::{Bridge, Cut, Gap, Head};
 use crate::standby::followed_cut;
@@ -31,8 +28,7 @@ impl Worker<'_> {
         let (stem, mut changes) = (format!("{}/bridge/changes", new.name), Vec::new());
         // No erasure matters here, because the new chain's first cut is taken later.
         let copied = self.copy_changes(&span, &span.after, head, &stem, &mut changes, self.observer).await?;
-        let lacks = map.wire().chain_gaps.get(&old.name).cloned().unwrap_or_default();
-        if !lacks.collections.is_empty() || lacks.closed_ms.is_some() {
+        if let Some(lacks) = self.gap(&old.name).await? {
             let is_needed = lacks.closed_ms.is_none()
                 && followed_cut(self.storage, head.started_ms.min(now_ms())).await?.is_some();
             let followed = is_needed.then(|| old.name.clone());
@@ -47,24 +43,8 @@ impl Worker<'_> {
     pub(super) async fn complete_bridge(&self, chain: &Chain, head: &mut Head) -> Result<()> {
         let (Some(gap), Some(bridge)) = (&mut head.gap, &mut head.bridge) else { return Ok(()) };
         let Some(followed) = gap.followed.take() else { return Ok(()) };
-        let (map, copies) = (self.client.map().await?, &gap.collections);
-        let is_of_copy =
-            |id| map.subscription_by_id(id).is_some_and(|info| copies.contains(&info.collection));
-        let keep = &|record: &mut CopyRecord| match &mut record.backlog {
-            Some(change) => {
-                change.events.retain(|event| is_of_copy(event.subscription));
-                !change.events.is_empty()
-            }
-            None => record.idempotency.is_none(),
-        };
-        let pages = self.client.pages(0..=u64::MAX).with_backlogs(head.subscriptions).of_collections(copies);
-        let batches = stream::try_unfold(pages, move |mut pages| async move {
-            let Some(mut batch) = pages.next_batch().await? else { return anyhow::Ok(None) };
-            batch.retain_mut(keep);
-            Ok(Some((batch, pages)))
-        });
         let stem = format!("{}/bridge/pages", chain.name);
-        self.store_files(fill_files(batches.boxed()), &stem, &mut bridge.changes).await?;
+        self.copy_collections(&gap.collections, false, &stem, &mut bridge.changes).await?;
         bridge.chain = followed;
         self.write_head(&chain.name, head).await
     }

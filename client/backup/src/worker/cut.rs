@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use anyhow::{Result, bail, ensure};
 use borough_proto::exchange::backup::BackupError;
+use borough_proto::format::Feature;
 use borough_proto::positions::Positions;
-use borough_proto::wire::CopyRecord;
+use borough_proto::wire::{CopyRecord, StoredCut};
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 
@@ -62,9 +63,9 @@ fn merge_remainders(parts: BoxStream<'_, Result<Builder>>) -> BoxStream<'_, Resu
 
 impl Worker<'_> {
     pub(super) async fn add_cut(&self, chain: &Chain) -> Result<CutSummary> {
-        let (cut, summary) = Box::pin(self.store_cut(chain, false)).await?;
-        // A restore has ended meanwhile, and only a new chain can have its collections.
-        ensure!(self.closed_ms(chain).await?.is_none(), BackupError::ChainLost);
+        let (cut, summary) = Box::pin(self.store_cut(chain, self.follows_restore)).await?;
+        // A restore may have ended meanwhile.
+        self.check_gap(chain).await?;
         self.release_changes(&cut).await?;
         Ok(summary)
     }
@@ -90,20 +91,26 @@ impl Worker<'_> {
             (cut.restores.installed, cut.restores.closed_ms) = (gap.collections, gap.closed_ms);
             cut.has_times = head.bridge_has_times;
         }
-        Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
+        let collections = Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
         let summary = self.commit(chain, head, &cut).await?;
+        if self.client.map().await?.has(Feature::RestoredPages) {
+            let stored = StoredCut { location: self.storage.fingerprint(), cut: cut.number, collections };
+            self.client.record_cut(&chain.name, stored).await?;
+        }
         (self.observer)(Event::Cut(summary.clone()));
         Ok((cut, summary))
     }
 
     /// An erasure after a cut may rewrite changes that are not copied yet. They are right for every later cut, so
-    /// another round takes one, and copies only the changes in between.
-    async fn reach_exact_cut(&self, cut: &mut Cut, head: &Head, drained: Drained) -> Result<()> {
+    /// another round takes one, and copies only the changes in between. Returns the restored collections that it has copied.
+    async fn reach_exact_cut(&self, cut: &mut Cut, head: &Head, drained: Drained) -> Result<Vec<u32>> {
         let stem = format!("{}/changes/{:06}", cut.chain, cut.number);
         let (mut after, mut files) = (drained.positions, drained.files);
+        let mut restored = Vec::new();
         for _ in 0..ROUNDS_MAX {
             let mut restoring = self.restoring().await?;
-            cut.define(self.client.cut(&cut.chain).await?, head.subscriptions)?;
+            let taken = Box::pin(self.cut_with_restored(cut, &mut restored)).await?;
+            cut.define(taken, head.subscriptions)?;
             restoring.extend(self.restoring().await?);
             restoring.extend(std::mem::take(&mut cut.restoring));
             restoring.retain(|name| cut.collections.iter().all(|included| included.name != *name));
@@ -112,7 +119,7 @@ impl Worker<'_> {
             cut.has_times &= copied.has_times;
             if copied.is_exact {
                 cut.changes = files;
-                return Ok(());
+                return Ok(restored);
             }
             after.clone_from(&cut.positions);
         }

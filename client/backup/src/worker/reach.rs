@@ -1,12 +1,13 @@
 //! Takes the incremental backups that a restore needs.
 //!
-//! A restore needs one to reach a moment after the last cut ([`Worker::reach`]), or to save the state that it is about
-//! to overwrite ([`Worker::cover`]). These backups never start a chain, and leave the recording of changes as the
-//! backup job has set it.
+//! A restore needs one to reach a moment after the last cut ([`Worker::reach`]), to save the state that it is about
+//! to overwrite ([`Worker::cover`]), or to save its result ([`Worker::back_up_restored`]). These backups never start a
+//! chain, and leave the recording of changes as the backup job has set it.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 
 use super::{Worker, is_lost, lease};
@@ -27,7 +28,7 @@ impl Worker<'_> {
         // the needed cut meanwhile.
         while let Some((chain, _)) = self.chain_short_of(time_ms).await? {
             if needs_all {
-                refuse_closed(self.closed_ms(&chain).await?, time_ms)?;
+                refuse_closed(self.gap(&chain.name).await?.and_then(|gap| gap.closed_ms), time_ms)?;
             }
             match self.lease.hold(self.observer, Box::pin(self.extend(time_ms))).await {
                 Err(error) if has_hint(&error, lease::BUSY) => {}
@@ -62,7 +63,8 @@ impl Worker<'_> {
     /// dropped. Returns the time that restores their present state, and fails if this location cannot do that.
     pub(crate) async fn cover(&self, collections: &[u32]) -> Result<u64> {
         let (chain, last) = self.chain_short_of(u64::MAX).await?.context("there is no finished backup")?;
-        let gap = self.client.map().await?.wire().chain_gaps.get(&chain.name).cloned().unwrap_or_default();
+        // Otherwise a restore that corrects an earlier one would first wait for a copy of all that it replaces.
+        let gap = self.gap(&chain.name).await?.unwrap_or_default();
         ensure!(!collections.iter().all(|id| gap.collections.contains(id)), LEFT_OUT);
         // An unfinished full backup, or any that is running, stores the changes itself.
         let taken = if chain.cuts.is_empty() {
@@ -80,6 +82,27 @@ impl Worker<'_> {
         let cut = taken.unwrap_or(last);
         ensure!(collections.iter().all(|&id| cut.collections.iter().any(|known| known.id == id)), LEFT_OUT);
         Ok(time_ms)
+    }
+
+    /// Takes a cut with the collections that restores have installed, if this location's chain lacks any. It leaves them to
+    /// a backup that is running, and fails where only a full backup would do.
+    pub async fn back_up_restored(&self) -> Result<()> {
+        let Some(chain) = Chain::newest(self.storage).await? else { return Ok(()) };
+        let work = async {
+            if self.gap(&chain.name).await?.is_some() {
+                let can_close = self.client.map().await?.has(Feature::RestoredPages);
+                ensure!(can_close, "until `borough cluster upgrade`, that takes a full backup");
+                Box::pin(self.extend(u64::MAX)).await?;
+            }
+            anyhow::Ok(())
+        };
+        if self.gap(&chain.name).await?.is_none() {
+            return Ok(());
+        }
+        match self.lease.impatient().hold(self.observer, Box::pin(work)).await {
+            Err(error) if has_hint(&error, lease::BUSY) => Ok(()),
+            result => result,
+        }
     }
 
     /// Returns the present time, once every shard would give a new write a later one.

@@ -187,7 +187,12 @@ async fn backups(cluster: &Cluster, operator: &Operator) -> Result<()> {
     back_up(cluster, operator, &failing.fix).await?;
     operator.passes("backups").await?;
     check_eq!(admin(cluster)?.describe_cluster().await?.backup.map(|last| last.cut), Some(1));
-    Ok(())
+
+    back_up(cluster, operator, "run `borough backup run --to LOCATION --one-off`").await?;
+    let gap = operator.finds("changes are not being recorded").await?;
+    shown_everywhere(cluster, Kind::BACKUP_GAP).await?;
+    back_up(cluster, operator, &gap.fix).await?;
+    operator.passes("backups").await
 }
 
 async fn settings(cluster: &mut Cluster, operator: &Operator) -> Result<()> {

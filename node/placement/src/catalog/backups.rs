@@ -7,6 +7,8 @@ use super::{changed, put_collection, references, refuse, standby, subscriptions}
 
 /// Chains, leases and restores, each (I8).
 const COUNT_MAX: usize = 16;
+/// The locations whose last cut is remembered (I8).
+const LOCATIONS_MAX: usize = 64;
 const NAME_BYTES_MAX: usize = 1024;
 
 pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> wire::CatalogReply {
@@ -29,6 +31,7 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
             }
             Ok(())
         }
+        Some(Action::RecordCut(stored)) => record_cut(catalog, &name, stored),
         Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin, stamp_ms),
         Some(Action::FinishRestore(id)) => finish_restore(catalog, id, is_copy, stamp_ms),
         Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),
@@ -80,6 +83,28 @@ fn start_chain(catalog: &mut wire::Catalog, name: String, expires_ms: u64) {
         chains.remove(&first);
     }
     chains.insert(name, expires_ms);
+}
+
+fn record_cut(catalog: &mut wire::Catalog, chain: &str, stored: wire::StoredCut) -> Result<(), String> {
+    let Some(map) = catalog.map.as_mut().filter(|map| map.has(Feature::RestoredPages)) else { return Ok(()) };
+    if stored.location.len() > NAME_BYTES_MAX {
+        return Err(format!("the name is longer than {NAME_BYTES_MAX} bytes"));
+    }
+    if let Some(gap) = map.chain_gaps.get_mut(chain) {
+        // Another restore may have ended since the cut.
+        gap.collections.retain(|id| !stored.collections.contains(id));
+        if gap.collections.is_empty() {
+            map.chain_gaps.remove(chain);
+        }
+        map.epoch += 1;
+    }
+    let cuts = &mut catalog.stored_cuts;
+    cuts.retain(|known| known.location != stored.location);
+    if cuts.len() >= LOCATIONS_MAX {
+        cuts.remove(0);
+    }
+    cuts.push(wire::StoredCut { collections: Vec::new(), ..stored });
+    Ok(())
 }
 
 /// How many collections of the restore were not deleted.
@@ -178,5 +203,63 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
         let started =
             |name: &String| (name.clone(), map.backup_chains.get(name).copied().unwrap_or(map.epoch));
         map.backup_chains = catalog.chain_expires_ms.keys().map(started).collect();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::wire::catalog_command::Change;
+
+    use super::*;
+
+    fn change(catalog: &mut wire::Catalog, name: &str, action: Action) {
+        let (name, action) = (name.to_owned(), Some(action));
+        let change = Change::Backup(wire::BackupChange { name, keep_ms: 1000, action, ..Default::default() });
+        assert_eq!(super::super::apply(catalog, wire::CatalogCommand { change: Some(change) }).refused, "");
+    }
+
+    fn record(catalog: &mut wire::Catalog, location: usize, cut: u64, collections: &[u32]) {
+        let stored =
+            wire::StoredCut { location: location.to_string(), cut, collections: collections.to_vec() };
+        change(catalog, "near", Action::RecordCut(stored));
+    }
+
+    /// Two chains that lack collections 1 and 2.
+    fn with_gaps(format: u32) -> wire::Catalog {
+        let collections = [1, 2].map(|id| wire::CollectionInfo { id, ..Default::default() }).into();
+        let gap = wire::ChainGap { collections: vec![1, 2], closed_ms: Some(5) };
+        let chain_gaps = ["near", "far"].map(|chain| (chain.to_owned(), gap.clone())).into();
+        wire::Catalog {
+            map: Some(wire::ClusterMap { format, collections, chain_gaps, ..Default::default() }),
+            chain_expires_ms: ["near", "far"].map(|chain| (chain.to_owned(), 1000)).into(),
+            ..Default::default()
+        }
+    }
+
+    fn lacking(catalog: &wire::Catalog, chain: &str) -> Option<Vec<u32>> {
+        catalog.map.as_ref()?.chain_gaps.get(chain).map(|gap| gap.collections.clone())
+    }
+
+    #[test]
+    fn a_cut_closes_only_what_it_has_copied_of_its_own_gap() {
+        let catalog = &mut with_gaps(Feature::RestoredPages.format());
+        record(catalog, 0, 1, &[1]);
+        assert_eq!(lacking(catalog, "near"), Some(vec![2]));
+        record(catalog, 0, 2, &[2]);
+        assert_eq!([lacking(catalog, "near"), lacking(catalog, "far")], [None, Some(vec![1, 2])]);
+
+        let older = &mut with_gaps(Feature::RestoredPages.format_before());
+        record(older, 0, 1, &[1, 2]);
+        assert_eq!((lacking(older, "near"), older.stored_cuts.len()), (Some(vec![1, 2]), 0));
+    }
+
+    #[test]
+    fn the_location_that_was_used_least_recently_is_forgotten() {
+        let catalog = &mut with_gaps(Feature::RestoredPages.format());
+        for location in (0..LOCATIONS_MAX).chain([0, LOCATIONS_MAX]) {
+            record(catalog, location, 1, &[]);
+        }
+        let knows = |location| catalog.stored_cuts.iter().any(|known| known.location == location);
+        assert_eq!((knows("0"), knows("1"), catalog.stored_cuts.len()), (true, false, LOCATIONS_MAX));
     }
 }

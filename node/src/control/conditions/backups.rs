@@ -1,13 +1,21 @@
-//! Missing, stale and failing backups. They are only warnings, because a cluster may be backed up by other means.
+//! Missing, stale and failing backups, and their gaps. They are only warnings, because a cluster may be backed up by other means.
 
 use borough_proto::age::is_future;
 use borough_proto::conditions::{Condition, Kind, text};
+use borough_proto::wire;
 
 use super::Facts;
+use crate::placement::observe::Observed;
 
 const BACK_UP: &str =
     "run `borough backup run --to LOCATION` regularly, or set backup-age-max to 0s if you need no backups";
 const RETRY: &str = "remove the cause, then run `borough backup run --to LOCATION`";
+const COVER: &str = "run `borough backup run --to LOCATION`";
+const RECORD: &str = "run `borough backup run --to LOCATION`, without --one-off, at least every three days";
+const KEEP_UP: &str = "keep `borough backup run --to LOCATION --every 1h` running, which backs up early when \
+                       needed, or raise limits.changes-held-bytes-max";
+/// How long an overflow is reported after a full backup has followed it.
+const RECENT_MS: u64 = 24 * 3600 * 1000;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let is_standby = facts.map.restores.iter().any(|restore| restore.standby.is_some());
@@ -18,7 +26,38 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let last_ms = facts.catalog.last_backup.as_ref().map(|last| last.time_ms);
     let failure = facts.observed.events.backup_failure_since(last_ms.unwrap_or(0), facts.now_ms);
     let failing = failure.map(|event| Kind::BACKUP_FAILING.warning("cluster", &event.message, RETRY));
-    failing.into_iter().chain(overdue(facts, last_ms)).collect()
+    let gap = last_ms.and_then(|_| gap(facts.map, facts.observed, facts.now_ms));
+    failing.into_iter().chain(overdue(facts, last_ms)).chain(gap).collect()
+}
+
+/// What can be restored from no location, although the cluster has been backed up.
+fn gap(map: &wire::ClusterMap, observed: &Observed, now_ms: u64) -> Option<Condition> {
+    let warning = |message: &str, remedy: &str| Some(Kind::BACKUP_GAP.warning("cluster", message, remedy));
+    if map.backup_chains.is_empty() {
+        return warning(
+            "changes are not being recorded, so no moment since the last backup can be restored",
+            RECORD,
+        );
+    }
+    let has_overflowed =
+        |epoch: &u64| observed.chain_holds(map).any(|holds| holds.overflowed.contains(epoch));
+    let intact = Vec::from_iter(map.backup_chains.iter().filter(|(_, epoch)| !has_overflowed(epoch)));
+    if intact.is_empty() {
+        let message = "the changes held for backups have overflowed, so no moment since the last backup can be restored";
+        return warning(message, KEEP_UP);
+    }
+    let lacks = |chain: &str, id| map.chain_gaps.get(chain).is_some_and(|gap| gap.collections.contains(&id));
+    let mut lacking =
+        map.collections.iter().filter(|info| intact.iter().all(|(chain, _)| lacks(chain, info.id)));
+    if let Some(first) = lacking.next() {
+        let others = match lacking.count() {
+            0 => String::new(),
+            count => format!(" and {count} more"),
+        };
+        return warning(&format!("no backup has the restored collection {}{others} yet", first.name), COVER);
+    }
+    let past = observed.events.last_backup_gap(now_ms)?;
+    warning(&past.message, KEEP_UP).filter(|_| now_ms.saturating_sub(past.time_ms) < RECENT_MS)
 }
 
 fn overdue(facts: &Facts<'_>, last_ms: Option<u64>) -> Option<Condition> {
@@ -36,4 +75,31 @@ fn overdue(facts: &Facts<'_>, last_ms: Option<u64>) -> Option<Condition> {
     let message = format!("the newest backup is {age} old, so later changes cannot be restored");
     (u128::from(age_ms) > facts.config.backup_age_max.as_millis())
         .then(|| Kind::BACKUP_STALE.warning("cluster", message, BACK_UP))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_gap_is_what_no_chain_can_restore() {
+        let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(600));
+        let copy = wire::CollectionInfo { id: 1, name: "copy".to_owned(), ..Default::default() };
+        let mut map = wire::ClusterMap { collections: vec![copy], ..Default::default() };
+        let said = |map: &wire::ClusterMap| gap(map, &observed, 0).map(|found| found.message);
+        assert!(said(&map).unwrap().contains("not being recorded"));
+        map.backup_chains = [("near".to_owned(), 1), ("far".to_owned(), 2)].into();
+        for chain in ["near", "far"] {
+            assert_eq!(said(&map), None);
+            map.chain_gaps.insert(chain.to_owned(), wire::ChainGap { collections: vec![1], closed_ms: None });
+        }
+        assert_eq!(said(&map).unwrap(), "no backup has the restored collection copy yet");
+
+        map.chain_gaps.clear();
+        observed.events.record_backup_gap(0, 1000);
+        assert!(gap(&map, &observed, RECENT_MS).unwrap().message.contains("overflowed"));
+        assert_eq!(gap(&map, &observed, RECENT_MS + 1000), None);
+    }
 }

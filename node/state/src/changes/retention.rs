@@ -12,7 +12,7 @@ use prost::Message;
 use super::history::History;
 use super::lost_ids::{IDS_AS_WRITTEN_MAX, IDS_MAX};
 use super::reserve::{Mark, Reserves};
-use super::{Rules, decode, record_range};
+use super::{Rules, decode, position_of, record_range};
 use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, begin_trial, bytes_u64};
 use crate::store::StoreError;
@@ -81,6 +81,28 @@ pub(super) fn holds_in<V: View + ?Sized>(
 /// [`StoreError`] of the engine, or `Damaged`.
 pub fn holds<V: View + ?Sized>(view: &V) -> Result<Vec<(String, Hold)>, StoreError> {
     holds_in(&Overlay::new(view))
+}
+
+/// The size of the records after `position`, and the position of the last that it counts. It stops at about `budget`
+/// bytes.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn size_after<V: View + ?Sized>(
+    view: &V,
+    mut position: u64,
+    budget: u64,
+) -> Result<(u64, u64), StoreError> {
+    let mut bytes = 0;
+    for entry in view.scan(record_range(position, u64::MAX), false) {
+        let (key, value) = entry?;
+        // Records can share a position.
+        if bytes >= budget && position_of(&key) > position {
+            break;
+        }
+        (bytes, position) = (bytes + bytes_u64(key.len() + value.len()), position_of(&key));
+    }
+    Ok((bytes, position))
 }
 
 /// Whether an entry with `trim_before_ms` would remove a hold or a record at the time of `header`.

@@ -134,6 +134,7 @@ kinds! {
     BACKUP_MISSING "backup_missing" "backups";
     BACKUP_STALE "backup_stale" "backups";
     BACKUP_FAILING "backup_failing" "backups";
+    BACKUP_GAP "backup_gap" "backups";
     RESTORE_RUNNING "restore_running" "backups";
     RESTORE_UNFINISHED "restore_unfinished" "backups";
     STANDBY_BEHIND "standby_behind" "backups";

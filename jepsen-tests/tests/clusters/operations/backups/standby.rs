@@ -398,7 +398,7 @@ async fn role_and_lag_show_without_a_worker(Sites { standby, to, .. }: &Sites) -
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_collection_that_the_primary_is_restoring_is_reported_as_missing() -> Result<()> {
-    const NOTICE: &str = "lacks collection users, which the primary was restoring";
+    const NOTICE: &str = "lacks collection users, because of a restore on the primary";
     let mut sites = Sites::start().await?;
     sites.from.ok("put users 1 {}").await?;
     sites.cut("").await?;

@@ -142,11 +142,13 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     cluster.wait_placed(&cluster.members(HEAL_LIMIT).await?, HEAL_LIMIT).await?;
     restart_router(&mut cluster, &[SHORT_QUEUE]).await?;
     let backups = cluster.dir().join("backups");
-    back_up(&cluster, &backups, true).await?;
+    back_up(&cluster, &backups, &[], true).await?;
     let spare = Port::pick()?;
     let mut prometheus = Prometheus::start(&[cluster.router.addr.clone(), spare.addr()])?;
     prometheus.scrape_nodes(&cluster)?;
     under_load(&cluster, 4, "10000", healthy(&cluster, &prometheus)).await?;
+    back_up(&cluster, &backups, &["--one-off"], true).await?;
+    prometheus.expect(&["BackupGap"]).await?;
     slow_disks(&cluster, &mut prometheus).await?;
     careless_router(&cluster, &spare, &mut prometheus).await?;
     let shim = cluster.nodes.first().context("no node")?.shim()?;
@@ -255,9 +257,9 @@ async fn abandoned_subscription(cluster: &Cluster, prometheus: &mut Prometheus) 
     http.delete("/admin/v1/collections/jobs").expect(204).await.map(drop)
 }
 
-async fn back_up(cluster: &Cluster, to: &Path, succeeds: bool) -> Result<()> {
+async fn back_up(cluster: &Cluster, to: &Path, flags: &[&str], succeeds: bool) -> Result<()> {
     let (router, to) = (cluster.router.http.base(), to.to_string_lossy());
-    let output = run_plain(&["backup", "run", "--one-off", "--router", router, "--to", &to]).await?;
+    let output = run_plain(&[&["backup", "run", "--router", router, "--to", &to], flags].concat()).await?;
     check_eq!(output.status.success(), succeeds, "{output:?}");
     Ok(())
 }
@@ -277,7 +279,7 @@ async fn stalled_standby(backups: &Path, prometheus: &mut Prometheus) -> Result<
 
 async fn failing_backups(cluster: &mut Cluster, backups: &Path, prometheus: &mut Prometheus) -> Result<()> {
     std::fs::write(backups.join("file"), "")?;
-    back_up(cluster, &backups.join("file/below"), false).await?;
+    back_up(cluster, &backups.join("file/below"), &[], false).await?;
     prometheus.expect(&["BackupFailing"]).await?;
     restart_nodes(cluster, prometheus, ("BOROUGH_BACKUP_AGE_MAX", "1s")).await?;
     prometheus.expect(&["NoRecentBackup"]).await

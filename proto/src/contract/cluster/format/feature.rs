@@ -155,6 +155,8 @@ pub enum Feature {
     RecordedPromotion,
     /// Backup chains outlive a restore, and the cluster map lists what they lack.
     ChainGaps,
+    /// A chain's next cut copies the restored collections, and the catalog remembers each location's last cut.
+    RestoredPages,
     /// A partition can be restored in place: a deletion can refuse to cascade, and backups learn of every erasure.
     PartitionRestore,
 
@@ -290,6 +292,7 @@ impl Feature {
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
             Self::TextBounds
+            | Self::RestoredPages
             | Self::UnicodeFolding
             | Self::CheckedJobTimes
             | Self::RestoredEvents
@@ -399,6 +402,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
         V8,
         &[
             "new indexes that ignore case in all alphabets",
+            "incremental backups of restored collections, and noticing that backups have vanished",
             "comparing `id < \"98\"` as text in `if`, however the id is stored",
             "new indexes that also order the documents without their fields",
             "cascades that delete no document with other targets",

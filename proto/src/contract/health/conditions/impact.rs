@@ -84,6 +84,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         | Id::BACKUP_MISSING
         | Id::BACKUP_STALE
         | Id::BACKUP_FAILING
+        | Id::BACKUP_GAP
         | Id::STANDBY_BEHIND => Impact::None,
     }
 }

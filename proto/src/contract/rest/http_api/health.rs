@@ -189,7 +189,7 @@ pub struct ClusterEvent {
     /// Milliseconds since the Unix epoch.
     pub time_ms: u64,
     /// `node_joined`, `node_restarted`, `node_removed`, `meta_leader_elected`, `operation_started`,
-    /// `operation_ended`, `backup_failed`, `condition_raised` or `condition_cleared`. Later releases add kinds.
+    /// `operation_ended`, `backup_failed`, `backup_overflowed`, `condition_raised` or `condition_cleared`. Later releases add kinds.
     pub kind: String,
     /// What it concerns, for example `cluster`, `node 3` or `operation 7`.
     pub subject: String,

@@ -59,6 +59,38 @@ impl BackupClient {
         self.call(None, Call::Failure(reason.to_owned())).await.map(drop)
     }
 
+    /// Tells the cluster that the changes since the cut of `time_ms` are in no backup, and never will be.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn report_overflow(&self, time_ms: u64) -> Result<(), BackupError> {
+        self.call(None, Call::OverflowedSinceMs(time_ms)).await.map(drop)
+    }
+
+    /// Records a cut of `chain` as the last in its location, and closes the chain's gap. Needs data format 8.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn record_cut(&self, chain: &str, cut: wire::StoredCut) -> Result<(), BackupError> {
+        self.change(chain, Duration::ZERO, Action::RecordCut(cut)).await.map(drop)
+    }
+
+    /// The number of the last cut that was [recorded](Self::record_cut) for `location`, or 0.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn last_cut_in(&self, location: &str) -> Result<u64, BackupError> {
+        Ok(self.call(None, Call::LastCutIn(location.to_owned())).await?.number)
+    }
+
+    /// Whether the changes that some shard holds for `chain` fill at least half of their room.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn is_half_full(&self, chain: &str) -> Result<bool, BackupError> {
+        Ok(self.call(None, Call::IsHalfFull(chain.to_owned())).await?.number > 0)
+    }
+
     async fn hold(
         &self,
         chain: &str,

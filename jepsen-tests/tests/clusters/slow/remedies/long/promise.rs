@@ -315,12 +315,13 @@ async fn deleted_files(trial: &mut Trial<'_>) -> Result<()> {
 
 async fn outgrown(trial: &mut Trial<'_>) -> Result<()> {
     let operator = trial.operator();
-    until(HEAL_LIMIT, "a backup", || back_up(&trial.cluster, &operator, BACK_UP)).await?;
+    let once = "run `borough backup run --to LOCATION --one-off`";
+    until(HEAL_LIMIT, "a backup", || back_up(&trial.cluster, &operator, once)).await?;
     let large = json!({"text": "x".repeat(1_000_000)});
     for id in 0..9 {
         trial.cluster.http().put(&format!("/v1/users/large-{id}"), &large).expect(201).await?;
     }
-    trial.holds(&[Kind::BACKUP_STALE, Kind::ENGINE_CACHE_SMALL], 2..=2).await?;
+    trial.holds(&[Kind::BACKUP_STALE, Kind::BACKUP_GAP, Kind::ENGINE_CACHE_SMALL], 2..=2).await?;
     trial.recovers().await
 }
 
