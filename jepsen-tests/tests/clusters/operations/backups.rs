@@ -16,6 +16,7 @@ mod references;
 mod round_trip;
 mod s3;
 mod standby;
+pub mod unfinished;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
@@ -47,6 +48,9 @@ async fn commands() -> Result<()> {
     cases.run("another cluster's chains are kept", failures::foreign(source, target)).await;
     cases.run("subscriptions are not dropped silently", failures::subscribed(target)).await;
     cases.run("interrupted commands resume", failures::interrupted(target)).await;
+    cases
+        .run("a stopped restore is reported, and finished or abandoned", Box::pin(unfinished::run(target)))
+        .await;
     cases.run("encrypted backups need their keys", Box::pin(encrypted::keys(source, target))).await;
     cases.run("a restore creates the shards that it needs", Box::pin(round_trip::splits(target))).await;
     cases.run("references are checked again", Box::pin(references::run(source))).await;
@@ -132,6 +136,14 @@ impl Shell {
 
     pub async fn fails(&self, line: &str, text: &str) -> Result<String> {
         self.exits(line, 1, text).await
+    }
+
+    /// Runs a restore that fails only because it keeps collections that the backup does not have.
+    async fn keeps_others(&self, line: &str, text: &str) -> Result<()> {
+        let printed = self.fails(line, text).await?;
+        let (_, listed) = printed.split_once("not everything is as it was:\n").context(printed.clone())?;
+        ensure!(listed.lines().all(|line| line.contains("so it stays as it is")), "{printed}");
+        Ok(())
     }
 
     async fn cuts(&self) -> Result<Vec<Value>> {

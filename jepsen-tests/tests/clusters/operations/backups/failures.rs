@@ -96,6 +96,15 @@ pub async fn subscribed(cluster: &Cluster) -> Result<()> {
         .await?;
     shell.ok("subscription create mailer --collection users").await?;
     shell.fails("restore --from @ --collection jobs", "mailer already exists for another collection").await?;
+    shell.ok("subscription delete mailer").await?;
+
+    shell.ok("collection create failed-jobs --sort-key").await?;
+    let options = json!({"collection": "jobs", "deadLetters": "failed-jobs", "maxAttempts": 2});
+    cluster.http().put("/admin/v1/subscriptions/mailer", &options).expect(201).await?;
+    shell.ok("backup run --to @").await?;
+    shell
+        .fails("restore --from @ --collection failed-jobs --replace", "no longer has its dead letters")
+        .await?;
     shell.ok("subscription delete mailer").await.map(drop)
 }
 
@@ -181,7 +190,8 @@ pub async fn interrupted(cluster: &Cluster) -> Result<()> {
     ensure!(stop.run_until_cancelled(attempt()).await.transpose()?.is_none());
     http.get("/v1/resumed/a/1").expect(503).await?;
     for other in ["--collection users", "--collection large --enforce-references"] {
-        shell.fails(&format!("restore --from @ {other} --as resumed"), "unfinished restore of cut 1").await?;
+        let finish = "--cut 1 --collection large --as resumed`";
+        shell.fails(&format!("restore --from @ {other} --as resumed"), finish).await?;
     }
     shell.says("backup run --to @", "cut 2").await?;
     let elsewhere = Shell::new(cluster, "damage");

@@ -136,7 +136,7 @@ async fn no_restore_discards_the_history_of_any_location() -> Result<()> {
     far.ok("backup run --to @ --full").await?;
     far.ok("restore --from @ --collection copy --as again").await?;
     far.says("get again 1", "noon").await?;
-    near.says("restore --from @ --replace", "skipping cut 2").await?;
+    near.keeps_others("restore --from @ --replace", "skipping cut 2").await?;
     near.says("get users 1", "night").await.map(drop)
 }
 
@@ -153,7 +153,7 @@ async fn restoring_one_collection_keeps_the_others_covered() -> Result<()> {
     check_eq!(listed.matches("can restore any time").count(), 1, "{listed}");
     let early = moment().await?;
     shell.ok("collection create newer").await?;
-    shell.says(&format!("restore --from @ --at {early}"), "of that time in newer").await?;
+    shell.keeps_others(&format!("restore --from @ --at {early}"), "collection newer is not in").await?;
     shell.ok("backup run --to @").await?;
 
     shell.ok("restore --from @ --collection flags --replace").await?;

@@ -61,7 +61,7 @@ pub async fn every_cut(source: &Cluster, target: &Cluster) -> Result<()> {
     from.says("backup verify --from @ --deep", "0 problems").await?;
     check_eq!(from.cuts().await?[1]["subscriptions"], json!(["tasks"]));
 
-    to.says("restore --from @ --replace", "restored subscription tasks").await?;
+    to.keeps_others("restore --from @ --replace", "restored subscription tasks").await?;
     check_eq!(definition(new).await?, defined);
     check_eq!(to.export("tasks-dead").await?, from.export("tasks-dead").await?);
     restored.add("new", 13).await?;

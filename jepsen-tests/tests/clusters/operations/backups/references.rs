@@ -21,7 +21,12 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
 
     http.put("/v1/tickets/acme/3", &json!({})).expect(201).await?;
     http.put("/v1/comments/acme/c", &json!({"ticket": 3})).expect(201).await?;
-    shell.says("restore --from @ --collection tickets --replace", "reference comments/ticket").await?;
+    shell
+        .fails(
+            "restore --from @ --collection tickets --replace",
+            "comments/ticket stays enforced, but has orphans (1)",
+        )
+        .await?;
     binds(http).await?;
     lists_orphan(http, "comments/acme/c").await?;
     let file = cluster.dir().join("references.toml");
@@ -51,7 +56,9 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     for name in ["glimpse", "remarks", "tickets"] {
         http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await?;
     }
-    shell.says("restore --from @ --collection comments --as strays", "target tickets does not exist").await?;
+    let listed = r#""notRestored":[{"kind":"reference","name":"strays/ticket""#;
+    let printed = shell.fails("restore --from @ --collection comments --as strays --json", listed).await?;
+    ensure!(printed.contains("target tickets does not exist"), "{printed}");
     http.get("/v1/strays/acme/a").expect(200).await.map(drop)
 }
 

@@ -82,6 +82,7 @@ pub async fn every_cut(source: &Cluster, target: &Cluster) -> Result<()> {
 
     to.fails("restore --from @", "collection members is not empty").await?;
     to.fails("restore --from @ --at 2001-01-01 --replace", "before the first backup").await?;
+    to.exits("restore --from @ --time now", 2, "use --at TIME for the state at that time, or --cut").await?;
     to.fails("restore --from @ --collection Members", r#""members""#).await?;
     let time = from.cuts().await?[0]["time"].take();
     to.ok(&format!("restore --from @ --replace --at {}", time.as_str().context("time")?)).await?;
