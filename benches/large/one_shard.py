@@ -175,7 +175,7 @@ class ShardSteps(Steps):
         location = self.directory / "backup"
         shutil.rmtree(location, ignore_errors=True)
         with self.timed("until done, s"):
-            self.cluster.run("backup", "run", f"--to={location}", "--one-off")
+            self.cluster.run("backup", "run", f"--to={location}", "--one-off", "--full")
         self.cluster.run("backup", "verify", f"--from={location}")
         shutil.rmtree(location)
 
@@ -199,7 +199,7 @@ class ShardSteps(Steps):
 
         shutil.rmtree(location, ignore_errors=True)
         write(wrong)
-        cluster.run("backup", "run", f"--to={location}")
+        cluster.run("backup", "run", f"--to={location}", "--full")
         wanted = write(right)
         # `--at` takes whole seconds.
         before = int(time.time()) + 1

@@ -82,7 +82,7 @@ def backups(cluster: Cluster, directory: Path) -> None:
 
     def seconds(*flags: str) -> float:
         # `Cluster.run` polls, which would round the time.
-        command = [str(cluster.binary), "backup", "run", f"--to={location}", "--one-off", *flags]
+        command = [str(cluster.binary), "backup", "run", f"--to={location}", "--one-off", "--full", *flags]
         started = time.monotonic()
         subprocess.run(command, env=environment(BOROUGH_ROUTER=cluster.url), capture_output=True, check=True)
         took = time.monotonic() - started

@@ -257,7 +257,7 @@ class Steps:
     def backup(self) -> None:
         shutil.rmtree(self.directory / "backup", ignore_errors=True)
         with self.rate("MB/s", self.data.size() / 1e6):
-            self.cluster.run("backup", "run", f"--to={self.directory / 'backup'}", "--one-off")
+            self.cluster.run("backup", "run", f"--to={self.directory / 'backup'}", "--one-off", "--full")
         self.data.save(self.directory / "backup.json")
         self.report("size / live data", disk_bytes(self.directory / "backup") / self.data.size())
 

@@ -136,9 +136,11 @@ impl Storage {
         self.directory.as_ref().map_or_else(|| self.location.clone(), |path| path.display().to_string())
     }
 
-    /// The name by which the cluster knows the location.
+    /// The name under which the cluster remembers the location's last cut. The same path on another machine may be
+    /// another directory. A host name would not tell, because each start of a container can change it.
     pub(crate) fn fingerprint(&self) -> String {
-        format!("{:.16}", sha256(self.identity().as_bytes()))
+        let machine = self.directory.as_ref().and_then(|_| fs::read_to_string("/etc/machine-id").ok());
+        format!("{:.16}", sha256(format!("{}{}", machine.unwrap_or_default(), self.identity()).as_bytes()))
     }
 
     /// The store would treat a vanished directory as empty.

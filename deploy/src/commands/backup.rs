@@ -14,7 +14,6 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use borough_backup::{BackupOptions, Connection, Point, RestoreOptions, Storage, StorageOptions, Worker};
 use borough_proto::exchange::backup::BackupError;
-use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::task::TaskTracker;
@@ -104,9 +103,8 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     };
     let mut worker = Worker::new(&connection.client, &storage, options, &observer);
     let work = async {
-        // From data format 8 on, the cluster knows which locations had backups, and the run fails instead.
+        // If the storage fails, the run reports that.
         if args.part.is_first()
-            && connection.client.map().await.is_ok_and(|map| !map.has(Feature::RestoredPages))
             && storage.has_chains().await.is_ok_and(|found| !found)
             && nodes::records_backup(&connection, &args.cluster).await
         {

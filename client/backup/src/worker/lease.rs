@@ -8,6 +8,7 @@ use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::Feature;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::format::sha256;
 use crate::hinted::hinted;
 use crate::{Event, Observer, Storage};
 
@@ -26,7 +27,7 @@ pub struct Lease<'a> {
 
 impl<'a> Lease<'a> {
     pub fn new(client: &'a BackupClient, storage: &Storage) -> Self {
-        let name = storage.fingerprint();
+        let name = format!("{:.16}", sha256(storage.identity().as_bytes()));
         let holder = format!("process-{}-{:08x}", std::process::id(), rand::random::<u32>());
         Self { client, name, holder, patience: TTL * 2 }
     }

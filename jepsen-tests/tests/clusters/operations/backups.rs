@@ -80,10 +80,10 @@ async fn a_cluster_with_tls_and_tokens() -> Result<()> {
     shell.ok("get copy 1").await?;
     shell.ok("delete users 1").await?;
     shell.says("restore --from @ --partition 1 --yes", "restored 1 document").await?;
-    // This ends the chain, so only the cluster's status shows the backup.
+    // This ends the chain, but the cluster remembers the location.
     shell.ok("backup run --to @ --one-off").await?;
     std::fs::remove_dir_all(&shell.backup)?;
-    shell.says("backup run --to @", "found no backup").await?;
+    shell.fails("backup run --to @", "backups have vanished").await?;
     cluster.stop().await;
     Ok(())
 }

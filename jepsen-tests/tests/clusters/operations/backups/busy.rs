@@ -1,15 +1,18 @@
-//! A full backup during which far more is written than the shards may hold.
+//! Backups while far more is written than the shards may hold.
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{
     BackupOptions, Point, Storage, StorageOptions, Worker, connect, generate_key, read_documents,
 };
 use jepsen_tests::check_eq;
+use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
 use super::failures::noise;
+use super::moments::moment;
+use super::{Shell, printed};
 use crate::operations::monitoring::env;
 
 const HELD_BYTES_MAX: usize = 256 << 10;
@@ -71,5 +74,44 @@ async fn a_full_backup_stores_the_changes_while_it_copies_and_resumes_after_them
     let cut = Box::pin(worker.run()).await?.context("no cut")?;
     ensure!(chain.ends_with(&cut.chain), "the backup has started again");
     check_eq!(read_documents(&storage, Point::Latest).await?.len(), 16);
-    Ok(())
+    Box::pin(a_job_leaves_no_gaps(&cluster)).await
+}
+
+/// The chain above is abandoned by now, and keeps the shard's log full.
+async fn a_job_leaves_no_gaps(cluster: &Cluster) -> Result<()> {
+    let (shell, http) = (Shell::new(cluster, "hourly"), cluster.http());
+    let write = async |count| {
+        for id in 0..count {
+            http.put(&format!("/v1/users/{id}"), &json!({"text": noise(HELD_BYTES_MAX / 10)}))
+                .expect(200)
+                .await?;
+        }
+        anyhow::Ok(())
+    };
+    let mut job =
+        Process::start("job", cluster.dir(), &shell.words("backup run --to @ --every 1h"), &shell.env)?;
+    printed(&job, "full backup", 1).await?;
+    // Each record has the document before and after the write.
+    for round in 1..=2 {
+        write(3).await?;
+        printed(&job, "incremental", round).await?;
+    }
+    Shell::new(cluster, "busy")
+        .ok(&format!(
+            "restore --from @ --collection users --as copy --key-file {}",
+            cluster.dir().join("key").display()
+        ))
+        .await?;
+    printed(&job, "incremental", 3).await?;
+    let time_ms = moment().await?;
+    shell.ok("delete copy 1").await?;
+    shell.says(&format!("restore --from @ --partition 1 --at {time_ms} --yes"), "restored 1").await?;
+    ensure!(job.terminate(HEAL_LIMIT).await?.success());
+
+    write(16).await?;
+    until(HEAL_LIMIT, "a warning", || shell.says("doctor", "have overflowed")).await?;
+    shell.says("backup run --to @", "full backup").await?;
+    until(HEAL_LIMIT, "a lasting warning", || shell.says("doctor", "overflowed, so the moments from"))
+        .await
+        .map(drop)
 }

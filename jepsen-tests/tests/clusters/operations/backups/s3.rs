@@ -93,7 +93,7 @@ async fn a_bucket_that_works_fills_and_disappears() -> Result<()> {
     shell.says("get members 2", "latest").await?;
     shell.ok("restore --from @ --replace").await?;
     check_eq!(state(http).await?, expected);
-    shell.says(&format!("{run} --keep 1ms"), "deleted chain").await?;
+    shell.says(&format!("{run} --full --keep 1ms"), "deleted chain").await?;
     shell.says("backup verify --from @ --deep", "checked 1 cut ").await?;
 
     let line = shell.words(&format!("{run} --every 2s"));
@@ -102,8 +102,8 @@ async fn a_bucket_that_works_fills_and_disappears() -> Result<()> {
     minio.call("DELETE", "/backups", "")?;
     printed(&worker, "create the bucket", 1).await?;
     minio.call("PUT", "/backups", "")?;
-    printed(&worker, "are gone; starting a new chain", 1).await?;
-    printed(&worker, ": full backup", 1).await?;
+    printed(&worker, "backups have vanished", 1).await?;
+    shell.says(&format!("{run} --full"), ": full backup").await?;
     ensure!(worker.terminate(HEAL_LIMIT).await?.success() && !worker.stderr().contains(SECRET));
     shell.ok("backup verify --from @").await.map(drop)
 }

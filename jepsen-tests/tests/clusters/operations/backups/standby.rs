@@ -87,7 +87,7 @@ async fn swap_emails(http: &Http, [one, other]: [u32; 2]) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn gets_a_restored_copy_with_the_next_chain_and_reloads_nothing() -> Result<()> {
+async fn gets_restored_collections_and_reloads_nothing() -> Result<()> {
     let mut sites = Sites::start().await?;
     let (private, _) = super::encrypted::keygen(&sites.primary, "key").await?;
     sites.from = sites.from.with("BOROUGH_KEY_FILE", &private);
@@ -95,21 +95,27 @@ async fn gets_a_restored_copy_with_the_next_chain_and_reloads_nothing() -> Resul
     let Sites { from, to, .. } = &sites;
     populate(&sites.primary.http(), from).await?;
     sites.cut("").await?;
-    let worker = sites.worker("standby")?;
+    let mut worker = sites.worker("standby")?;
     printed(&worker, "installed cut 1 ", 1).await?;
-    from.ok("restore --from @ --collection members --as copy").await?;
-    from.ok("delete copy 2").await?;
-    sites.follow(&worker, "").await?;
-    from.ok("delete copy 3").await?;
-    sites.follow(&worker, "--full").await?;
-    sites.follow(&worker, "").await?;
-    ensure!(!worker.stderr().contains("in full"), "{}", worker.stderr());
-    // A cut that is taken after this restore lacks every collection.
-    from.ok("restore --from @ --replace").await?;
-    from.says("restore --from @ --partition 1 --at now --dry-run", "cut 6 ").await?;
-    to.says("standby promote --from @", "promoted at cut 5").await?;
-    to.says("restore --from @ --collection members --as other", "restored cut 5").await?;
-    check_eq!(to.export("copy").await?, from.export("copy").await?);
+    // A restore from another location leaves its result to this chain's next backup, or to the bridge after it.
+    let other = Shell { backup: sites.primary.dir().join("other"), ..from.clone() };
+    other.ok("backup run --to @").await?;
+    for (name, flags) in [("copy", ""), ("bridged", "--full")] {
+        other.ok(&format!("restore --from @ --collection members --as {name}")).await?;
+        from.ok(&format!("delete {name} 2")).await?;
+        sites.follow(&worker, flags).await?;
+    }
+    // One round crosses a bridge, and has the increment with the replaced collection.
+    worker.kill()?;
+    sites.cut("--full").await?;
+    from.ok("restore --from @ --collection members --replace").await?;
+    from.ok("delete members 3").await?;
+    let last = sites.cut("").await?;
+    let printed = to.says("standby promote --from @", &format!("promoted at cut {last}")).await?;
+    ensure!(!(printed + &worker.stderr()).contains("in full"), "{}", worker.stderr());
+    for name in ["members", "copy", "bridged"] {
+        check_eq!(to.export(name).await?, from.export(name).await?);
+    }
     to.ok("cluster check --indexes").await.map(drop)
 }
 
