@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import tempfile
 import unittest
+import uuid
 from collections.abc import Sequence
 from pathlib import Path
 
@@ -27,6 +28,7 @@ class Machine:
         layers = f"lowerdir={DEBIAN},upperdir={folder}/upper,workdir={folder}/work"
         run("mount", "-t", "overlay", "-o", layers, "overlay", self.root)
         self.write("/etc/resolv.conf", "nameserver 127.0.0.1\n")
+        self.write("/etc/machine-id", f"{uuid.uuid4().hex}\n")
         run("ip", "netns", "add", name)
         run("ip", "link", "add", "up", "master", "lan", "type", "veth", "peer", "eth0", "netns", name)
         run(

@@ -80,35 +80,27 @@ async fn a_full_backup_stores_the_changes_while_it_copies_and_resumes_after_them
 /// The chain above is abandoned by now, and keeps the shard's log full.
 async fn a_job_leaves_no_gaps(cluster: &Cluster) -> Result<()> {
     let (shell, http) = (Shell::new(cluster, "hourly"), cluster.http());
-    let write = async |count| {
-        for id in 0..count {
-            http.put(&format!("/v1/users/{id}"), &json!({"text": noise(HELD_BYTES_MAX / 10)}))
-                .expect(200)
-                .await?;
-        }
-        anyhow::Ok(())
-    };
+    let write =
+        async || http.put("/v1/users/0", &json!({"text": noise(HELD_BYTES_MAX * 6 / 10)})).expect(200).await;
     let mut job =
         Process::start("job", cluster.dir(), &shell.words("backup run --to @ --every 1h"), &shell.env)?;
     printed(&job, "full backup", 1).await?;
-    // Each record has the document before and after the write.
     for round in 1..=2 {
-        write(3).await?;
+        write().await?;
         printed(&job, "incremental", round).await?;
     }
-    Shell::new(cluster, "busy")
-        .ok(&format!(
-            "restore --from @ --collection users --as copy --key-file {}",
-            cluster.dir().join("key").display()
-        ))
+    let elsewhere = Shell::new(cluster, "busy").with("BOROUGH_KEY_FILE", cluster.dir().join("key").display());
+    elsewhere.ok("restore --from @ --collection users --as copy").await?;
+    until(HEAL_LIMIT, "a backup of the copy", || shell.says("backup list --from @ --json", r#""copy""#))
         .await?;
-    printed(&job, "incremental", 3).await?;
     let time_ms = moment().await?;
     shell.ok("delete copy 1").await?;
     shell.says(&format!("restore --from @ --partition 1 --at {time_ms} --yes"), "restored 1").await?;
     ensure!(job.terminate(HEAL_LIMIT).await?.success());
 
-    write(16).await?;
+    for _ in 0..3 {
+        write().await?;
+    }
     until(HEAL_LIMIT, "a warning", || shell.says("doctor", "have overflowed")).await?;
     shell.says("backup run --to @", "full backup").await?;
     until(HEAL_LIMIT, "a lasting warning", || shell.says("doctor", "overflowed, so the moments from"))

@@ -9,6 +9,7 @@ use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, binary};
 use jepsen_tests::http::Http;
+use jepsen_tests::wait::until;
 use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
@@ -32,7 +33,12 @@ pub async fn damage(cluster: &Cluster) -> Result<()> {
     ensure!(shell.says("backup run --to @", &problem).await?.contains("full backup"));
     shell.says("backup run --to @ --full-every 1ms --keep 1d", "full backup").await?;
     check_eq!(shell.cuts().await?.len(), 4);
-    shell.says("backup run --to @ --keep 6m --one-off", "--keep is shorter than an hour").await?;
+    for keep in ["6m", "6M", "1h30m", "6m30s"] {
+        shell
+            .exits(&format!("backup run --to @ --keep {keep}"), 2, "6min, and months in days, as in 180d")
+            .await?;
+    }
+    shell.ok("backup run --to @ --keep 6min --one-off").await?;
     shell.says("backup run --to @ --full --keep 1ms --one-off", "deleted chain").await?;
     check_eq!(shell.cuts().await?.len(), 1);
     shell.ok("backup verify --from @").await.map(drop)
@@ -115,12 +121,14 @@ pub async fn vanished(cluster: &Cluster) -> Result<()> {
     printed(&worker, "incremental", 1).await?;
     fs::rename(&shell.backup, &away)?;
     printed(&worker, "its disk is mounted", 1).await?;
+    fs::create_dir(&shell.backup)?;
+    printed(&worker, "backups have vanished", 1).await?;
     shell.ok("put users meanwhile {}").await?;
     let cuts = worker.stdout().lines().count();
+    // This fails unless the job has left the directory empty.
     fs::rename(&away, &shell.backup)?;
     printed(&worker, "incremental", cuts + 1).await?;
     let log = worker.stderr();
-    ensure!(log.contains("warning: --keep is shorter"), "{log}");
     let url = log.lines().find_map(|line| line.strip_prefix("metrics: ")?.strip_suffix("/metrics"));
     let page = String::from_utf8(Http::new(url.context("no URL")?)?.get("/metrics").expect(200).await?.body)?;
     ensure!(page.contains("\nborough_backup_full_total 1\n") && !page.contains("failures_total 0"), "{page}");
@@ -136,10 +144,10 @@ pub async fn unmounted(cluster: &Cluster) -> Result<()> {
     ensure!(!shell.ok("backup run --to @ --one-off").await?.contains("its mount"));
     fs::remove_dir_all(&shell.backup)?;
     fs::create_dir(&shell.backup)?;
-    let printed = shell.says("backup run --to @ --one-off", "found no backup").await?;
-    ensure!(printed.contains("its mount") && !printed.contains("created the"), "{printed}");
+    shell.fails("backup run --to @", "where cut 2 was stored").await?;
+    until(HEAL_LIMIT, "a warning", || shell.says("doctor", "backups have vanished")).await?;
     fs::remove_dir_all(&shell.backup)?;
-    let line = "backup run --to @ --one-off --json";
+    let line = "backup run --to @ --full --one-off --json";
     for line in shell.says(line, r#""notice","message":"created the directory"#).await?.lines() {
         serde_json::from_str::<serde_json::Value>(line)?;
     }

@@ -7,8 +7,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::http::Http;
+use jepsen_tests::wait::until;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -101,9 +102,7 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
     from.says(&format!("restore --from @ --at {last} --collection cards"), "those of cut 2").await?;
     ensure!(from.export("cards").await?.contains("record"), "the deleted collection is empty");
     from.says("backup list --from @", "can restore any time from").await?;
-    from.fails("restore --from @ --at now --replace", "no backup covers the time between the restore")
-        .await?;
-    check_eq!(from.cuts().await?.len(), 3);
+    check_eq!(from.cuts().await?.len(), 4, "the restore backs up the moment and its result");
     check_eq!(Some(&from.export("lists").await?), expected.get(1));
     for (time_ms, expected) in states {
         to.says(&format!("restore --from @ --at {time_ms} --replace"), "restored the state of").await?;
@@ -124,16 +123,16 @@ async fn no_restore_discards_the_history_of_any_location() -> Result<()> {
     near.ok("delete users 1").await?;
     near.ok("restore --from @ --replace").await?;
     let between = moment().await?;
-    far.says("backup run --to @", ": full backup").await?;
-    for shell in [&near, &far] {
-        shell.fails(&format!("restore --from @ --at {between} --replace"), "no backup covers").await?;
+    far.says("backup run --to @", "incremental").await?;
+    // The restore has backed its result up only to its own location.
+    far.fails(&format!("restore --from @ --at {between} --replace"), "no backup covers").await?;
+    near.ok(&format!("restore --from @ --at {between} --collection users --as copy")).await?;
+    near.says("get copy 1", "night").await?;
+    for shell in [&far, &near] {
         shell.ok(&format!("restore --from @ --at {noon} --collection users --as copy --replace")).await?;
         shell.says("get copy 1", "noon").await?;
     }
-    let printed = far.says("backup run --to @", "incremental").await?;
-    ensure!(printed.contains("leaves out the restored copy copy"), "{printed}");
-    far.fails("restore --from @ --collection copy --as again", "lacks collection copy").await?;
-    far.ok("backup run --to @ --full").await?;
+    far.says("backup run --to @", "incremental").await?;
     far.ok("restore --from @ --collection copy --as again").await?;
     far.says("get again 1", "noon").await?;
     near.keeps_others("restore --from @ --replace", "skipping cut 2").await?;
@@ -156,12 +155,17 @@ async fn restoring_one_collection_keeps_the_others_covered() -> Result<()> {
     shell.keeps_others(&format!("restore --from @ --at {early}"), "collection newer is not in").await?;
     shell.ok("backup run --to @").await?;
 
-    shell.ok("restore --from @ --collection flags --replace").await?;
+    let elsewhere = Shell::new(&cluster, "elsewhere");
+    elsewhere.ok("backup run --to @ --one-off").await?;
+    elsewhere.ok("restore --from @ --collection flags --replace").await?;
+    until(HEAL_LIMIT, "a warning", || shell.says("doctor", "no backup has the restored collection flags"))
+        .await?;
     shell.ok(r#"put users 1 {"v":"later"}"#).await?;
     let later = moment().await?;
     shell.ok("delete users 1").await?;
     for next in ["backup run --to @", "get users 1"] {
-        shell.says(&format!("restore --from @ --at {later} --partition 1 --yes"), "restored 1").await?;
+        let line = format!("restore --from @ --at {later} --partition 1 --yes");
+        shell.says(&format!("{line} --collection users"), "restored 1").await?;
         shell.fails(&format!("restore --from @ --at {later} --replace"), "no backup covers").await?;
         shell
             .fails(&format!("restore --from @ --at {later} --collection flags --as f"), "lacks collection")
@@ -191,10 +195,11 @@ async fn a_moment_between_two_restores_has_only_what_the_changes_lead_to() -> Re
     ] {
         near.ok(line).await?;
     }
+    let flags = format!("restore --from @ --at {between} --collection flags");
+    far.fails(&flags, "lacks collection").await?;
+    near.ok(&flags).await?;
+    cluster.http().get("/v1/flags/1").expect(404).await?;
     for shell in [&near, &far] {
-        shell
-            .fails(&format!("restore --from @ --at {between} --collection flags"), "lacks collection")
-            .await?;
         shell.ok(&format!("restore --from @ --at {between} --collection users --as copy --replace")).await?;
         shell.says("get copy 1", "between").await?;
     }
