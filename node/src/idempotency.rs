@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::diagnostics::IdempotencyKeys;
 use borough_proto::format::Feature;
+use borough_proto::idempotency::written_collections;
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
 use borough_proto::wire::{self, Fault, FaultCode};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
@@ -74,6 +75,7 @@ pub fn admit(map: &ClusterMap, shard: &Shard, command: &mut wire::Command) -> Re
         // Older routers do not say so themselves.
         key.omit_documents |= several;
         key.incarnations = incarnations(map, &unit.ops);
+        key.collections = written_collections(&unit.ops);
         let Some(share) = *shard.machine.key_share.lock() else { continue };
         if exceeds_share(&shard.group.state.space().space, unit, share).map_err(|error| unreadable(&error))? {
             metrics::counter!("borough_idempotency_refused_total").increment(1);

@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, ChangeKind, Fault, FaultCode};
 use bytes::Bytes;
+use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -107,7 +108,10 @@ pub async fn changes(
     read: wire::ReadChain,
     deadline: Instant,
 ) -> Result<wire::BackupReply, Fault> {
-    let wire::ReadChain { chain, after, through, resume, backlogs: wants_backlogs } = read;
+    let wire::ReadChain { chain, after, through, resume, backlogs: wants_backlogs, erasures } = read;
+    if erasures {
+        return recorded_erasures(leader, hashes, resume).await;
+    }
     if !leader.map().wire().backup_chains.contains_key(&chain) {
         return Ok(chain_lost());
     }
@@ -152,6 +156,35 @@ pub async fn changes(
     })
 }
 
+/// The erasures among the next change records `after` a position, whoever had those recorded.
+async fn recorded_erasures(
+    leader: &Leader,
+    hashes: RangeInclusive<u64>,
+    after: u64,
+) -> Result<wire::BackupReply, Fault> {
+    let range = wire::HashRange { first: *hashes.start(), last: *hashes.end() };
+    let (selection, after) =
+        (selection(leader, hashes), after.max(leader.machine().header().changes_trimmed));
+    let reading = read(leader, move |storage| {
+        let (mut reply, mut bytes) = (wire::BackupReply::default(), 0);
+        for change in state::changes::scan(&storage.space, after, install::FLOOR_MAX) {
+            let change = change?;
+            // Records can share a position, which the next read would skip.
+            reply.more = bytes > PAGE_BYTES as usize && change.position > reply.number;
+            if reply.more {
+                break;
+            }
+            (reply.number, bytes) = (change.position, bytes + change.encoded_len());
+            if change.kind() == ChangeKind::Erasure && range.contains(change.id_hash()) {
+                let made = origin_of(&change, range);
+                reply.records.push(with_origin(copy_of(&selection, change), made));
+            }
+        }
+        Ok(reply)
+    });
+    Ok(reading.await?.0)
+}
+
 /// When and in which transaction `change` was made. A restore to a point in time needs both.
 fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::ChangeOrigin {
     // A write keeps the position of its prepare as its version. A removal does not, but it follows what it removes.
@@ -181,7 +214,7 @@ fn copy_of(selection: &Selection, change: wire::ChangeRecord) -> wire::CopyRecor
     if kind == ChangeKind::Key {
         return selection.idempotency(key, body);
     }
-    let collection = if kind == ChangeKind::Erasure { 0 } else { collection };
+    let (collection, body) = if kind == ChangeKind::Erasure { (0, key) } else { (collection, body) };
     wire::CopyRecord { collection, id, sort, version, expires_ms, flags, body, removed, ..Default::default() }
 }
 

@@ -1,13 +1,15 @@
 //! Checks the steps of a restore and proposes them to a shard that this node leads.
 
 use borough_proto::exchange::backup::{FILL_ENDED, INSTALL_BYTES_MAX};
-use borough_proto::wire::{self, Fault, FaultCode};
+use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
 use prost::Message;
 use tokio::time::Instant;
 
 use crate::clock::now_ms;
 use crate::fault::{crash, planted};
+use crate::shard::sweep::deleted_collections;
 use crate::state::install::{FLOOR_MAX, is_installable, replace_future_stamps};
+use crate::state::txn::step_unit;
 use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
 
@@ -37,6 +39,26 @@ async fn subscriptions<'a>(
     Ok(all)
 }
 
+/// Closes the collections that the restore has replaced, by which the shard recognises the keys of undone writes.
+async fn close_replaced(leader: &Leader, restore: &wire::Restore, deadline: Instant) -> Result<(), Fault> {
+    if !restore.undoes_keys {
+        return Ok(());
+    }
+    let (deleted, indexes) = (deleted_collections(&leader.map()), leader.machine().indexes.load_full());
+    let mut ids =
+        Vec::from_iter(deleted.into_iter().map(|ids| wire::IdRange { start: ids.start, end: ids.end }));
+    ids.retain(|ids| {
+        !indexes.closed().ranges.iter().any(|closed| closed.start <= ids.start && ids.end <= closed.end)
+    });
+    if !ids.is_empty() {
+        let close = Kind::CloseDeleted(wire::CloseDeleted { ids, ..Default::default() });
+        let mut command =
+            wire::Command { units: vec![step_unit(wire::Txn::default(), close)], ..Default::default() };
+        leader.propose(&mut command, deadline).await?;
+    }
+    Ok(())
+}
+
 /// # Errors
 /// `Invalid` for records that do not belong here, or why the entry was not applied.
 pub async fn install(leader: &Leader, mut install: wire::Install, deadline: Instant) -> Result<(), Fault> {
@@ -63,6 +85,7 @@ pub async fn install(leader: &Leader, mut install: wire::Install, deadline: Inst
         return Err(invalid("a record is malformed, or belongs to another shard or collection"));
     }
     subscriptions(leader, &restore, deadline).await?;
+    Box::pin(close_replaced(leader, &restore, deadline)).await?;
     let now_ms = now_ms();
     install.records.iter_mut().for_each(|record| replace_future_stamps(record, now_ms));
     let mut command = wire::Command { install: Some(Box::new(install)), ..Default::default() };
@@ -81,6 +104,7 @@ pub async fn raise(leader: &Leader, raise: wire::Raise, deadline: Instant) -> Re
     if raise.floor > FLOOR_MAX {
         return Err(invalid("the backup's versions are out of range"));
     }
+    Box::pin(close_replaced(leader, &restore, deadline)).await?;
     let known_repair = Some(leader.shard.machine.header().repair);
     // A backup from a cluster whose clock was ahead must not expire the documents of other collections.
     let raise = wire::Raise { time_ms: raise.time_ms.min(leader.now_ms()), ..raise };

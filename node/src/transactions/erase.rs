@@ -14,9 +14,10 @@
 
 use std::time::Duration;
 
+use borough_proto::exchange::backup::ERASED_EVERYWHERE;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, op::Action, step::Kind};
-use borough_proto::{ClusterMap, ShardId};
+use borough_proto::{ClusterMap, CollectionId, ShardId};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
@@ -81,7 +82,9 @@ fn units_of(map: &ClusterMap, erase: wire::Erase) -> Vec<wire::Unit> {
         let close = wire::CloseDeleted { ids, ..Default::default() };
         units.push(step_unit(wire::Txn::default(), Kind::CloseDeleted(close)));
     }
-    units.push(step_unit(wire::Txn::default(), Kind::Erase(erase)));
+    let named = map.collection_by_id(CollectionId(erase.scope)).map_or("", |info| info.name.as_str());
+    let scope_name = if erase.scope == 0 { ERASED_EVERYWHERE } else { named }.to_owned();
+    units.push(step_unit(wire::Txn::default(), Kind::Erase(wire::Erase { scope_name, ..erase })));
     units
 }
 
@@ -231,7 +234,7 @@ mod tests {
             units_of(&map.unwrap(), wire::Erase::default())
         };
         let kinds = |next| Vec::from_iter(units(next).into_iter().filter_map(|unit| unit.step?.kind));
-        let erase = || Kind::Erase(wire::Erase::default());
+        let erase = || Kind::Erase(wire::Erase { scope_name: "*".to_owned(), ..Default::default() });
         let ids = vec![wire::IdRange { start: 1, end: 3 }];
         assert_eq!(kinds(1), [erase()]);
         assert_eq!(kinds(3), [Kind::CloseDeleted(wire::CloseDeleted { ids, ..Default::default() }), erase()]);

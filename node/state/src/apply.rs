@@ -29,6 +29,7 @@ use self::parts::{BatchState, EntryState, ShardState, UnitState};
 use self::plan::{Plan, Step};
 use self::refusal::Stop;
 use crate::changes::Rules;
+use crate::dedup::KeyUse;
 use crate::dedup::retention::TrimmedKeys;
 use crate::dedup::sessions::Lookup;
 use crate::fault::defect::{self, Defect};
@@ -336,8 +337,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     fn apply_unit(&mut self, number: usize, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         let Some(idempotency) = &unit.idempotency else { return self.attempt(unit) };
-        if let Some(kept) = self.stored_outcome(idempotency, txn::operation_count(unit))? {
-            return Ok(kept);
+        match self.look_up_key(idempotency, txn::operation_count(unit))? {
+            KeyUse::First => {}
+            KeyUse::Undone => self.forget_key(idempotency)?,
+            KeyUse::Repeat(kept) => return Ok(kept),
         }
         let mut reply = self.attempt(unit)?;
         if !reply.is_blocked() {

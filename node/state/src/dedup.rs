@@ -1,11 +1,12 @@
 //! Idempotency keys. A unit's first outcome is stored, and a repeat gets it back unchanged.
 //!
-//! A record is written in the same batch as its unit (I4), whatever the outcome, and only a sweep removes it. The
-//! age index is ordered by stamp, so the oldest records are found without reading the others. Records of format 3
-//! also count towards their caller's share. Those with a document are in a second index, so that the document can
-//! be dropped before the record.
+//! A record is written in the same batch as its unit (I4), whatever the outcome. Only a sweep removes it, or
+//! the next use of its key once a restore has undone its write. The age index is ordered by stamp, so the oldest records
+//! are found without reading the others. Records of format 3 also count towards their caller's share. Those with a
+//! document are in a second index, so that the document can be dropped before the record.
 
 pub(crate) mod erase;
+mod restored;
 pub mod retention;
 pub(crate) mod sessions;
 #[cfg(test)]
@@ -16,10 +17,11 @@ use borough_proto::format::Feature;
 use borough_proto::idempotency::{self, CLAIM};
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, OpStatus};
-use borough_proto::write::status::COLLECTION_RECREATED;
+use borough_proto::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
 use bytes::Bytes;
 use prost::Message;
 
+use self::restored::Undone;
 use super::apply::{Apply, bytes_u64, subtract};
 use super::{UNITS_MAX, View, damaged, keys, status};
 use crate::revive::Shift;
@@ -54,6 +56,21 @@ struct KeyRecord {
     /// How many times erasures have changed the record. Of two copies, the one with more is newer. Format 4.
     #[prost(uint32, tag = "810")]
     erasures: u32,
+    /// The collections that have its write. 0 stands for one that a restore has not brought back. Format 8.
+    #[prost(uint32, repeated, tag = "9")]
+    collections: Vec<u32>,
+    /// Only without `collections`: the restored collections whose backups had the record. Format 8.
+    #[prost(message, repeated, tag = "2150")]
+    restored_in: Vec<wire::IdRange>,
+}
+
+/// What a shard knows of a unit's key.
+pub(crate) enum KeyUse {
+    First,
+    /// A restore has undone its write, so it counts as new.
+    Undone,
+    /// It was used before, and this is the reply.
+    Repeat(wire::UnitReply),
 }
 
 impl KeyRecord {
@@ -63,6 +80,11 @@ impl KeyRecord {
 
     fn age(&self) -> Bytes {
         keys::idempotency_age(self.stamp_ms, self.index, self.unit)
+    }
+
+    /// A recreated collection always has an incarnation. One that was restored from an older backup has none.
+    fn is_of_other_collections(&self, key: &wire::Idempotency) -> bool {
+        ![0, self.incarnations].contains(&key.incarnations)
     }
 
     fn body_bytes(&self) -> u64 {
@@ -79,39 +101,57 @@ pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
     KeyRecord::decode(value.clone()).ok()?.hash
 }
 
-/// The record that makes a use of a key a repeat. An earlier claim does, wherever its document went.
+/// Where the records lie that make a use of `key` a repeat. An earlier claim does, wherever its document went.
+fn record_keys(key: &wire::Idempotency) -> impl Iterator<Item = Bytes> {
+    let positions = key.with_claim.then_some(CLAIM).into_iter().chain([key.position]);
+    positions.map(|position| keys::idempotency(&key.key, position))
+}
+
+/// The first of those records.
 fn find_record(
     key: &wire::Idempotency,
     get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
 ) -> Result<Option<Bytes>, StoreError> {
-    if key.with_claim
-        && let Some(claim) = get(&keys::idempotency(&key.key, CLAIM))?
-    {
-        return Ok(Some(claim));
-    }
-    get(&keys::idempotency(&key.key, key.position))
+    record_keys(key).find_map(|key| get(&key).transpose()).transpose()
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// The reply to a unit of `ops` operations whose key was used before, or `None` if the key is new.
-    pub(super) fn stored_outcome(
-        &self,
-        idempotency: &wire::Idempotency,
-        ops: usize,
-    ) -> Result<Option<wire::UnitReply>, StoreError> {
-        let Some(record) = find_record(idempotency, |key| self.overlay.get(key))? else { return Ok(None) };
-        let record = KeyRecord::read(record)?;
-        let same_request = record.fingerprint == idempotency.fingerprint;
-        // A recreated collection always has an incarnation. One that was restored from an older backup has none.
-        let recreated = ![0, record.incarnations].contains(&idempotency.incarnations);
-        if !same_request || recreated {
-            let field = if same_request { COLLECTION_RECREATED } else { 0 };
+    /// Whether the key of a unit of `ops` operations was used before.
+    pub(super) fn look_up_key(&self, key: &wire::Idempotency, ops: usize) -> Result<KeyUse, StoreError> {
+        let mut found = KeyUse::First;
+        for record_key in record_keys(key) {
+            let Some(record) = self.overlay.get(&record_key)?.map(KeyRecord::read).transpose()? else {
+                continue;
+            };
+            let field = match self.undone(&record, key) {
+                Undone::Wholly => {
+                    found = KeyUse::Undone;
+                    continue;
+                }
+                _ if record.fingerprint != key.fingerprint => 0,
+                _ if record.is_of_other_collections(key) => COLLECTION_RECREATED,
+                Undone::InPart => UNDONE_IN_PART,
+                Undone::Not => {
+                    return Ok(KeyUse::Repeat(wire::UnitReply {
+                        replayed: true,
+                        ..record.reply.unwrap_or_default()
+                    }));
+                }
+            };
             let refusal = wire::OpReply { field, ..status(OpStatus::KeyReused) };
-            return Ok(Some(wire::UnitReply { ops: vec![refusal; ops], ..Default::default() }));
+            return Ok(KeyUse::Repeat(wire::UnitReply { ops: vec![refusal; ops], ..Default::default() }));
         }
-        let mut reply = record.reply.unwrap_or_default();
-        reply.replayed = true;
-        Ok(Some(reply))
+        Ok(found)
+    }
+
+    /// Removes the records of a key that is [`KeyUse::Undone`].
+    pub(super) fn forget_key(&mut self, key: &wire::Idempotency) -> Result<(), StoreError> {
+        for record_key in record_keys(key) {
+            if let Some(record) = self.overlay.get(&record_key)?.map(KeyRecord::read).transpose()? {
+                self.remove_key(record.age(), record_key)?;
+            }
+        }
+        Ok(())
     }
 
     /// Stores the first outcome of a key, for the `number`th unit of this entry.
@@ -129,6 +169,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             unit: u32::try_from(number).unwrap_or(u32::MAX),
             fingerprint: idempotency.fingerprint,
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
+            collections: self.written_collections(idempotency),
             ..Default::default()
         };
         record.reply.iter_mut().for_each(wire::UnitReply::omit_culprits);
@@ -160,16 +201,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
         self.record_idempotency(&unit)
     }
 
-    /// Installs a copied record, the `number`th of this entry, unless the key has a newer one.
+    /// Installs a copied record, the `number`th of this entry, unless the key has a newer one. It comes from a backup's
+    /// `batch`, or else from the source of a split or merge.
     pub(super) fn install_key(
         &mut self,
         number: u32,
         key: Bytes,
         value: Bytes,
-        same_cluster: bool,
+        batch: Option<&wire::Install>,
     ) -> Result<(), StoreError> {
         let mut record = KeyRecord { index: self.entry.index, unit: number, ..KeyRecord::read(value)? };
-        if !same_cluster {
+        if let Some(batch) = batch {
+            if !self.adopt_key(&mut record, batch) {
+                return Ok(());
+            }
             // Participants name entries in another cluster's logs, which a session would wait for.
             record.reply.iter_mut().for_each(|reply| reply.participants.clear());
             for op in record.reply.iter_mut().flat_map(|reply| &mut reply.ops) {
@@ -191,9 +236,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // With the same stamp, an earlier restore below format 3 may have left the record without its incarnations.
         let rank = |record: &KeyRecord| (record.stamp_ms, record.incarnations != 0, record.erasures);
         match self.overlay.get(&key)?.map(KeyRecord::read).transpose()? {
+            Some(old) if batch.is_some() && self.header.has(Feature::UndoneKeys) => {
+                let is_newer = rank(&record) > rank(&old);
+                record = self.combine_keys(&old, record, is_newer);
+                if record == old {
+                    return Ok(());
+                }
+                self.remove_key(old.age(), key.clone())?;
+            }
             Some(old) if rank(&old) >= rank(&record) => {
                 // A source's record can change without rising in rank, as when it loses its documents to a sweep.
-                let is_outdated = same_cluster && old.reply != record.reply;
+                let is_outdated = batch.is_none() && old.reply != record.reply;
                 return if is_outdated { self.drop_copied_body(key) } else { Ok(()) };
             }
             Some(old) => drop(self.remove_key(old.age(), key.clone())?),

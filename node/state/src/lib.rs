@@ -206,6 +206,12 @@ pub struct Header {
     pub repair: u64,
     #[prost(bool, tag = "1041")]
     pub repairing: bool,
+    /// The shard's time when the last restore ended that undoes idempotency keys. Format 8, like the next.
+    #[prost(uint64, tag = "2150")]
+    pub restored_ms: u64,
+    /// The id of the first such restore, or 0. Collections with lower ids are older than it.
+    #[prost(uint64, tag = "2151")]
+    pub first_restore: u64,
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.

@@ -138,7 +138,8 @@ fn begin_restore(
     map.epoch += 1;
     let collections = (id + 1..).take(begin.collections.len()).collect();
     map.restores.retain(|restore| restore.name != name);
-    map.restores.push(wire::Restore { id: id.into(), name, collections, ..Default::default() });
+    let undoes_keys = map.has(Feature::UndoneKeys);
+    map.restores.push(wire::Restore { id: id.into(), name, collections, undoes_keys, ..Default::default() });
     // On a copy, so that a refusal deletes nothing.
     let mut draft = wire::Catalog { map: Some(map), ..Default::default() };
     for wanted in begin.collections.drain(..) {

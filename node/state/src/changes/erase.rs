@@ -125,18 +125,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn announce_erasure(&mut self, target: &ErasureTarget) {
         let recorded = self.shard.rules.collections.keys().copied();
         let mut covered: Vec<u32> = recorded.filter(|&collection| target.covers(collection)).collect();
-        // A backup needs one too, so that restoring the partition does not undo its erasure unasked.
+        // A backup needs one too, so that a restore does not undo the erasure unasked.
         if covered.is_empty()
             && self.shard.rules.all.is_some()
             && Feature::PartitionRestore.is_in(self.header.format)
         {
             covered.push(0);
         }
+        let scope_name =
+            if self.header.has(Feature::NamedErasures) { target.scope_name.as_str() } else { "" };
         for collection in covered {
             self.record_in_next_slot(ChangeRecord {
                 kind: ChangeKind::Erasure.into(),
                 collection,
                 id: target.id.clone(),
+                key: Bytes::copy_from_slice(scope_name.as_bytes()),
                 ..Default::default()
             });
         }

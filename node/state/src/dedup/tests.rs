@@ -171,7 +171,8 @@ fn a_restore_at_format_3_completes_the_records_of_one_below_it() {
         Selection { collections: vec![], shard: 0..=u64::MAX, hashes: 0..=u64::MAX, bytes_max: usize::MAX };
     for (fill, format) in [(1, 0), (2, format::V3)] {
         let records = all.page(&source.view, &Bytes::new()).unwrap().0;
-        let install = Some(Box::new(wire::Install { fill, slice: 0, step: 1, records }));
+        let install =
+            Some(Box::new(wire::Install { fill, slice: 0, step: 1, records, ..Default::default() }));
         target.apply(wire::Command { install, format, ..Default::default() });
     }
     assert!(target.apply(current(command(2, vec![unit]))).units[0].replayed);
@@ -293,8 +294,10 @@ impl Cluster {
                 *record.hashes().start() <= last && first <= *record.hashes().end()
             };
             let records = records.iter().filter(belongs).cloned().collect();
-            let install = Some(Box::new(wire::Install { fill: 1, slice: 0, step: 1, records }));
-            let raise = Some(Box::new(wire::Raise { fill: 1, floor, time_ms: self.now_ms }));
+            let install =
+                Some(Box::new(wire::Install { fill: 1, slice: 0, step: 1, records, ..Default::default() }));
+            let raise =
+                Some(Box::new(wire::Raise { fill: 1, floor, time_ms: self.now_ms, ..Default::default() }));
             let mut shard = Shard::default();
             shard.apply(current(wire::Command { install, raise, ..Default::default() }));
             (HashRange { first, last }, shard)

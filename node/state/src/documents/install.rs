@@ -84,7 +84,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             match &record.idempotency {
                 // A copy of the key, so that the engine's buffer does not keep the whole entry in memory.
                 Some(wire::IdempotencyRecord { key, value, .. }) => {
-                    self.install_key(number, Bytes::copy_from_slice(key), value.clone(), false)?
+                    self.install_key(number, Bytes::copy_from_slice(key), value.clone(), Some(install))?
                 }
                 None => match &record.backlog {
                     Some(change) => self.install_backlog(change)?,
@@ -126,6 +126,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.lift_above(raise.floor.min(FLOOR_MAX));
         }
         self.header.time_ms = self.header.time_ms.max(raise.time_ms);
+        if raise.undoes_keys {
+            self.note_restore(raise.fill, self.header.time_ms);
+        }
         let ended = progress_key(raise.fill, None);
         for slice in self.overlay.first(keys::prefixed(&ended), usize::MAX, |key, _| Ok(key))? {
             self.overlay.remove(slice);

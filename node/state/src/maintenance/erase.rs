@@ -142,6 +142,8 @@ pub(crate) struct ErasureTarget {
     pub id: String,
     /// The hash of `id`.
     pub hash: u64,
+    /// [`wire::Erase::scope_name`].
+    pub scope_name: String,
     role: ShardRole,
     /// The collections to erase the id from, in ascending order.
     collections: Vec<u32>,
@@ -230,7 +232,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let state = if self.erasure_must_wait(&step.id) {
             State::Pending
         } else {
-            let target = self.erasure_target(&step.id, role, &progress);
+            let target = self.erasure_target(step, role, &progress);
             self.scan_for_copies(&target, &mut progress)?
         };
         if state == State::Committed && step.finish {
@@ -244,7 +246,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(state)
     }
 
-    fn erasure_target(&self, id: &str, role: ShardRole, progress: &Progress) -> ErasureTarget {
+    fn erasure_target(&self, step: &wire::Erase, role: ShardRole, progress: &Progress) -> ErasureTarget {
         debug_assert!(
             progress.collections.is_sorted(),
             "the collections of erasure {} are not sorted: {:?}",
@@ -252,8 +254,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             progress.collections
         );
         ErasureTarget {
-            id: id.to_owned(),
-            hash: hash_id(id),
+            id: step.id.clone(),
+            hash: hash_id(&step.id),
+            scope_name: step.scope_name.clone(),
             role,
             collections: progress.collections.clone(),
             indexes: Arc::clone(&self.shard.indexes),

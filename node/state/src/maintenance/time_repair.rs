@@ -223,6 +223,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         // Upper bounds, which tell erasures how far to look.
         (header.keys_mixed_ms, header.keys_unlisted_ms) = (now_ms, header.keys_unlisted_ms.min(now_ms));
+        header.restored_ms = header.restored_ms.min(now_ms);
         header.repairing = false;
         self.repair_history(repair);
         self.repair_queues(repair);

@@ -288,6 +288,8 @@ pub fn sealed<V: View + ?Sized>(
         closed: Closed::load(view)?.ranges,
         indexes: Indexes::load(view)?.inheritable(),
         reserves_copied: header.copies_reserves,
+        restored_ms: header.restored_ms,
+        first_restore: header.first_restore,
     })
 }
 

@@ -64,7 +64,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             (Some(keys::RESERVED_CHANGE), _) => self.install_reserved(key, value)?,
             (Some(keys::SUBSCRIPTION), _) => self.install_event(key, value)?,
             // The target removes these two kinds by itself.
-            (Some(keys::IDEMPOTENCY), Some(value)) => self.install_key(number, key, value.clone(), true)?,
+            (Some(keys::IDEMPOTENCY), Some(value)) => self.install_key(number, key, value.clone(), None)?,
             (Some(keys::IDEMPOTENCY), None) => self.drop_copied_body(key)?,
             (Some(keys::RELEASED), Some(_)) => self.overlay.put(key, self.entry.index.encode_to_vec().into()),
             _ => {}
@@ -81,6 +81,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.header.format = self.header.format.max(source.format);
             self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(source.keys_evicted_ms);
             self.close_deleted(&source.closed, 0);
+            self.note_restore(source.first_restore, source.restored_ms);
         }
         if self.header.has(Feature::Erasure) {
             // The inherited change records may have responses whose keys are gone.

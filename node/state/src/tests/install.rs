@@ -6,12 +6,15 @@ use crate::documents::install::{FLOOR_MAX, progress};
 use crate::{collections_held, keys};
 
 fn batch(step: u64, records: Vec<wire::CopyRecord>) -> wire::Command {
-    let install = wire::Install { fill: 1, slice: 0, step, records };
+    let install = wire::Install { fill: 1, slice: 0, step, records, ..Default::default() };
     wire::Command { install: Some(Box::new(install)), ..Default::default() }
 }
 
 fn raise(floor: u64) -> wire::Command {
-    wire::Command { raise: Some(Box::new(wire::Raise { fill: 1, floor, time_ms: 77 })), ..Default::default() }
+    wire::Command {
+        raise: Some(Box::new(wire::Raise { fill: 1, floor, time_ms: 77, ..Default::default() })),
+        ..Default::default()
+    }
 }
 
 fn record(version: u64, removed: bool) -> wire::CopyRecord {

@@ -9,6 +9,7 @@ use prost::Message;
 
 use super::{Decision, Event, blocked, covers, in_state, operation_count};
 use crate::apply::begin_trial;
+use crate::dedup::KeyUse;
 use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
 use crate::store::StoreError;
@@ -51,7 +52,7 @@ impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
     pub fn run(self, budget: &mut Option<u64>) -> Result<Option<Vec<wire::ValueChange>>, StoreError> {
         let Self { mut apply, unit, .. } = self;
         if let Some(idempotency) = &unit.idempotency
-            && apply.stored_outcome(idempotency, 0)?.is_some()
+            && matches!(apply.look_up_key(idempotency, 0)?, KeyUse::Repeat(_))
         {
             return Ok(None);
         }

@@ -73,6 +73,19 @@ pub fn only_delete<'a>(mut ops: impl Iterator<Item = &'a wire::Op> + Clone) -> b
         && ops.all(|op| deletes(op) || matches!(op.action, Some(wire::op::Action::Check(_))))
 }
 
+/// The collections that `ops` write to, in the order of their first use. For a claim or other mere checks, those that they
+/// read.
+pub fn written_collections(ops: &[wire::Op]) -> Vec<u32> {
+    let writes = |op: &wire::Op| !matches!(op.action, Some(wire::op::Action::Check(_)));
+    let (only_checks, mut found) = (!ops.iter().any(writes), Vec::new());
+    for id in ops.iter().filter(|op| only_checks || writes(op)).flat_map(wire::Op::collections) {
+        if id != 0 && !found.contains(&id) {
+            found.push(id);
+        }
+    }
+    found
+}
+
 /// The position of what a path names by `parts`. Two targets share one once in four thousand million, and then the second
 /// use is refused as another request: nothing is applied that should not be.
 pub fn position_of(parts: &[&str]) -> u32 {

@@ -30,6 +30,9 @@ pub const TOKEN_HEADER: &str = "borough-token-bin";
 pub const INSTALL_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (2 << 20);
 /// The progress of every slice after [`BackupClient::raise`].
 pub const FILL_ENDED: u64 = u64::MAX;
+/// What the record of an erasure has instead of a collection's name, if it covers all of them.
+#[doc(hidden)]
+pub const ERASED_EVERYWHERE: &str = "*";
 /// How long a node may work on one call.
 pub const CALL_MAX: Duration = Duration::from_secs(10);
 

@@ -319,7 +319,7 @@ fn an_erasure_covers_installed_responses_whatever_their_collection_was() {
     let value = source.shard.view.get(&key).unwrap().unwrap();
     let idempotency = Some(wire::IdempotencyRecord { key, value, ..Default::default() });
     let records = vec![wire::CopyRecord { idempotency, ..Default::default() }];
-    let install = Some(Box::new(wire::Install { fill: 1, slice: 0, step: 1, records }));
+    let install = Some(Box::new(wire::Install { fill: 1, slice: 0, step: 1, records, ..Default::default() }));
     target.apply(wire::Command { install, ..Default::default() });
     assert_eq!(target.holding("secret"), "i");
     target.erase(2, &[2]);
@@ -391,7 +391,8 @@ fn a_copy_of_a_shard_takes_over_an_erased_key() {
         let value = source.shard.view.get(&key).unwrap().unwrap();
         let idempotency = Some(wire::IdempotencyRecord { key, value, ..Default::default() });
         let records = vec![wire::CopyRecord { idempotency, ..Default::default() }];
-        let install = Some(Box::new(wire::Install { fill: 1, slice: 0, step, records }));
+        let install =
+            Some(Box::new(wire::Install { fill: 1, slice: 0, step, records, ..Default::default() }));
         target.apply(wire::Command { install, ..Default::default() });
         assert_eq!(target.holding("secret"), left);
         source.erase(0, &[1, 2]);

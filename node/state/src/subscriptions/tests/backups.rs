@@ -50,7 +50,8 @@ impl World {
     }
 
     pub(super) fn install(&mut self, records: Vec<wire::CopyRecord>) {
-        let install = wire::Install { fill: 1, slice: 0, step: self.shard.index, records };
+        let install =
+            wire::Install { fill: 1, slice: 0, step: self.shard.index, records, ..Default::default() };
         self.apply(wire::Command { install: Some(Box::new(install)), ..Default::default() });
     }
 

@@ -48,6 +48,8 @@ pub enum Feature {
     ColocatedIds,
     /// A session omits the documents that a reply does not show, and keeps more replies in its pages.
     CompactSessions,
+    /// An idempotency key lists the collections that it wrote to, so that a restore can undo it with them.
+    UndoneKeys,
 
     // Collections and indexes
     /// A collection can be told from an earlier one of the same name.
@@ -139,6 +141,8 @@ pub enum Feature {
     Purge,
     /// A split or merge drops the documents of a stored response once its source has dropped them.
     DroppedResponses,
+    /// The change record of an erasure names its collection.
+    NamedErasures,
 
     // Backups and standbys
     /// Backups and restores.
@@ -295,6 +299,8 @@ impl Feature {
             | Self::RestoredPages
             | Self::UnicodeFolding
             | Self::CheckedJobTimes
+            | Self::UndoneKeys
+            | Self::NamedErasures
             | Self::RestoredEvents
             | Self::SharedReferrers
             | Self::RuleChanges
@@ -406,6 +412,8 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "comparing `id < \"98\"` as text in `if`, however the id is stored",
             "new indexes that also order the documents without their fields",
             "cascades that delete no document with other targets",
+            "forgetting the idempotency keys of writes that a restore undoes",
+            "restores that know which collection an erasure was limited to",
             "changing rules through several routers at once",
             "refusing every write that gives a delayed job an unreadable time",
             "restoring in place without running jobs again",

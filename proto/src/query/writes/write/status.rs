@@ -16,6 +16,8 @@ use crate::{ClusterMap, CollectionId};
 
 /// In [`OpReply::field`] of `KEY_REUSED`: the request is the same, but its collection is not.
 pub const COLLECTION_RECREATED: u32 = 1;
+/// Likewise: a restore has undone the key's write in some of its collections, but not in all.
+pub const UNDONE_IN_PART: u32 = 2;
 
 /// An operation that was not applied.
 #[derive(Debug, Clone)]
@@ -147,11 +149,16 @@ impl<'a> Named<'a> {
                 return conflict(Kind::PreconditionFailed, detail);
             }
             OpStatus::KeyReused => {
-                let detail = if reply.field == COLLECTION_RECREATED {
-                    "the Idempotency-Key was used before the collection was deleted and created again; \
-                     send a new key to write to the new collection"
-                } else {
-                    "the Idempotency-Key was already used for a different request"
+                let detail = match reply.field {
+                    COLLECTION_RECREATED => {
+                        "the Idempotency-Key was used before the collection was deleted and created again; \
+                         send a new key to write to the new collection"
+                    }
+                    UNDONE_IN_PART => {
+                        "a restore has undone the write with this Idempotency-Key in only some of its collections; \
+                         read its documents, and write what is missing with a new key"
+                    }
+                    _ => "the Idempotency-Key was already used for a different request",
                 };
                 FullProblem::new(Kind::IdempotencyKeyReused, detail).at("idempotency-key")
             }

@@ -153,6 +153,12 @@ impl BackupClient {
         )
     }
 
+    /// The erasures of a hash range that the shards still have a record of, with or without a chain.
+    #[doc(hidden)]
+    pub fn erasures(&self, hashes: RangeInclusive<u64>) -> Records {
+        self.records(hashes, Call::Changes(wire::ReadChain { erasures: true, ..Default::default() }))
+    }
+
     pub(super) fn records(&self, hashes: RangeInclusive<u64>, call: Call) -> Records {
         Records {
             client: self.clone(),

@@ -134,15 +134,21 @@ impl BackupClient {
         step: u64,
         records: Vec<wire::CopyRecord>,
     ) -> Result<(), BackupError> {
+        self.install_batch(wire::Install { fill: restore, slice, step, records, ..Default::default() }).await
+    }
+
+    /// [`Self::install`] with all fields of a batch.
+    #[doc(hidden)]
+    pub async fn install_batch(&self, mut batch: wire::Install) -> Result<(), BackupError> {
         let (map, mut by_shard) = (self.map().await?, BTreeMap::<u32, Vec<_>>::new());
-        for record in records {
+        for record in std::mem::take(&mut batch.records) {
             let (first, last) = record.hashes().into_inner();
             let from = map.shards().iter().skip(map.position_of_hash(first).unwrap_or(0));
             for shard in from.take_while(|shard| shard.first <= last) {
                 by_shard.entry(shard.id).or_default().push(record.clone());
             }
         }
-        let install = |records| Call::Install(wire::Install { fill: restore, slice, step, records });
+        let install = |records| Call::Install(wire::Install { records, ..batch.clone() });
         self.call_shards(|shard| by_shard.remove(&shard.id).map(install)).await.map(drop)
     }
 
@@ -152,7 +158,10 @@ impl BackupClient {
     /// # Errors
     /// [`BackupError`].
     pub async fn raise(&self, restore: u64, floor: u64, time_ms: u64) -> Result<(), BackupError> {
-        self.call_shards(|_| Some(Call::Raise(wire::Raise { fill: restore, floor, time_ms }))).await.map(drop)
+        let undoes_keys =
+            self.map().await?.wire().restores.iter().any(|own| own.id == restore && own.undoes_keys);
+        let raise = wire::Raise { fill: restore, floor, time_ms, undoes_keys };
+        self.call_shards(|_| Some(Call::Raise(raise))).await.map(drop)
     }
 
     /// Starts building an index unless it exists. The map shows when it is ready.
