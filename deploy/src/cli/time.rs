@@ -2,14 +2,35 @@
 
 pub use borough_proto::units::duration;
 use jiff::fmt::rfc2822::DateTimeParser;
-use jiff::tz::Offset;
+use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, civil};
 
-/// Milliseconds since the Unix epoch. A time without an offset is in UTC.
+const EXPECTED: &str = "expected a time such as '2026-03-01 14:30' (UTC), '2026-03-01 14:30 Europe/Paris', \
+                        2026-03-01T14:30:00+01:00, 1772375400 or '10m ago'";
+
+/// Milliseconds since the Unix epoch. A time without an offset or a zone is in UTC.
 pub fn instant(text: &str) -> Result<u64, &'static str> {
-    timestamp(text.trim(), Timestamp::now()).and_then(|time| u64::try_from(time.as_millisecond()).ok()).ok_or(
-        "expected a time such as '2026-03-01 14:30' (UTC), 2026-03-01T14:30:00+01:00, 1772375400 or '10m ago'",
-    )
+    let text = text.trim();
+    let time = timestamp(text, Timestamp::now()).map_or_else(|| in_named_zone(text), Ok)?;
+    u64::try_from(time.as_millisecond()).map_err(|_| EXPECTED)
+}
+
+/// A local time and a zone such as `Europe/Paris`. Abbreviations are refused, because `CET` may be meant without its
+/// summer time, and `IST` has several meanings.
+fn in_named_zone(text: &str) -> Result<Timestamp, &'static str> {
+    let is_zone = |name: &str| name.contains('/') && name.starts_with(char::is_alphabetic);
+    let (local, name) = text.rsplit_once(' ').filter(|(_, name)| is_zone(name)).ok_or(EXPECTED)?;
+    let local = local.trim_end().replace('/', "-");
+    // A civil time would silently drop an offset or a second zone.
+    if local.parse::<Timestamp>().is_ok() || local.contains('[') {
+        return Err(EXPECTED);
+    }
+    let local: civil::DateTime = local.parse().map_err(|_| EXPECTED)?;
+    let zone = TimeZone::get(name).map_err(|_| "unknown time zone; expected a name such as Europe/Paris")?;
+    zone.to_ambiguous_timestamp(local).unambiguous().map_err(|_| {
+        "that zone's clocks changed then, so the time occurred twice or not at all; give its offset instead of the zone, \
+         as in '2026-10-25 02:30 +02:00'"
+    })
 }
 
 fn timestamp(text: &str, now: Timestamp) -> Option<Timestamp> {
@@ -68,6 +89,21 @@ mod tests {
         assert_eq!(instant(" 2026-03-01\r\n"), Ok(1_772_323_200_000));
         for text in ["", "42", "03/01/2026", "2026-02-30", "2026-03-01 14:30 CET", "1 Mar 2026 14:30 CET"] {
             assert!(instant(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_zone_names_a_time_unless_its_clocks_changed_then() {
+        assert_eq!(instant("2026-03-01 15:30 Europe/Paris"), Ok(1_772_375_400_000));
+        assert_eq!(instant("2026/07/01 08:00:00  america/new_york"), instant("2026-07-01 12:00"));
+        assert_eq!(instant("2026-10-25 02:30 +02:00"), instant("2026-10-25 00:30"));
+        for (text, reason) in [
+            ("2026-03-29 02:30 Europe/Paris", "clocks changed"),
+            ("2026-10-25 02:30 Europe/Paris", "clocks changed"),
+            ("2026-03-01 15:30 Europe/Lyon", "unknown time zone"),
+            ("2026-03-01 15:30+05:00 Europe/Paris", "expected a time"),
+        ] {
+            assert!(instant(text).unwrap_err().contains(reason), "{text}");
         }
     }
 
