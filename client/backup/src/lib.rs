@@ -7,6 +7,7 @@
 mod by_time;
 mod chain;
 mod connection;
+mod erasures;
 mod event;
 pub mod format;
 mod hinted;

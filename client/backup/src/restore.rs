@@ -4,6 +4,7 @@
 
 mod choice;
 mod definitions;
+mod erased;
 pub(crate) mod install;
 mod outcome;
 pub(crate) mod point;
@@ -28,12 +29,15 @@ pub(crate) use self::definitions::{violations, wait_for_index, wait_unless_block
 use self::install::{Claims, Installer};
 pub use self::outcome::{NotRestored, Restored};
 use self::point::Scope;
+use crate::erasures::Erasures;
 use crate::format::{Collection, Subscription};
 use crate::plan::{Plan, refuse_damage};
 use crate::verify::visit_files;
 use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms, without_hint};
 
 const POLL_EVERY: Duration = Duration::from_millis(100);
+const KEYS_LINGER: &str = "repeat undone writes with new idempotency keys; restores forget the old ones only after \
+                           `borough cluster upgrade`";
 
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
@@ -55,6 +59,8 @@ pub struct RestoreOptions {
     pub replace: bool,
     /// Leave out the subscriptions and their events.
     pub skip_subscriptions: bool,
+    /// Also restore what was erased after that point.
+    pub even_if_erased: bool,
     /// Refuse unless the cut's file has this SHA-256, which covers every file that the restore reads.
     pub pin: Option<String>,
 }
@@ -106,13 +112,14 @@ pub async fn restore(
         }
         observer(Event::Warning(warning));
     }
-    Box::pin(job.with_marks(job.run(unfinished))).await?;
+    let erased = Box::pin(job.with_marks(job.run(unfinished))).await?;
     let not_restored = listed().clone();
     Ok(Restored {
         cut: cut.number,
         time_ms: cut.time_ms,
         collections: job.collections.iter().map(|collection| collection.name.clone()).collect(),
         subscriptions: job.subscriptions.iter().map(|subscription| subscription.name.clone()).collect(),
+        erased,
         not_restored,
     })
 }
@@ -128,21 +135,26 @@ struct Job<'a> {
 }
 
 impl Job<'_> {
-    async fn run(&self, unfinished: Option<Unfinished>) -> Result<()> {
+    /// Returns how many erased documents it has left out.
+    async fn run(&self, unfinished: Option<Unfinished>) -> Result<u64> {
         let is_new = unfinished.is_none();
+        let mut erasures;
         let (name, started_ms) = if let Some(Unfinished { name, started_ms }) = unfinished {
             self.with_lease(&name, Box::pin(self.verify())).await?;
+            erasures = self.with_lease(&name, Box::pin(self.find_erasures())).await?;
             (name, started_ms)
         } else {
             let bytes = Box::pin(self.verify()).await?;
+            erasures = Box::pin(self.find_erasures()).await?;
             Box::pin(shards::create(self.client, bytes, self.observer)).await?;
             let started_ms = cluster_time_ms(self.client).await?;
             (choice::name(self.storage, self.options, self.plan, started_ms), started_ms)
         };
         let begin = Box::pin(self.prepare(is_new)).await?;
-        let restore = self.with_lease(&name, Box::pin(self.begin_and_fill(&name, begin, started_ms))).await?;
+        let fill = Box::pin(self.begin_and_fill(&name, begin, started_ms, &mut erasures));
+        let restore = self.with_lease(&name, fill).await?;
         self.lease(&name, Duration::ZERO).await;
-        Box::pin(self.report(&restore))
+        Box::pin(self.report(&restore, &erasures))
             .await
             .context("the restore has finished, but its result was not checked")
     }
@@ -189,6 +201,7 @@ impl Job<'_> {
         name: &str,
         begin: wire::BeginRestore,
         started_ms: u64,
+        erasures: &mut Erasures,
     ) -> Result<wire::Restore> {
         let map = self.client.map().await?;
         let affected: BTreeSet<_> =
@@ -199,7 +212,10 @@ impl Job<'_> {
             let text = format!("subscription {name} used a replaced collection; create it again afterwards");
             (self.observer)(Event::Notice(text));
         }
-        let filled = Box::pin(self.fill(&restore, started_ms)).await;
+        if self.options.replace && !restore.undoes_keys {
+            (self.observer)(Event::Warning(KEYS_LINGER.to_owned()));
+        }
+        let filled = Box::pin(self.fill(&restore, started_ms, erasures)).await;
         filled.context("the restore is unfinished; run the same command to resume it")?;
         Ok(restore)
     }
@@ -208,7 +224,12 @@ impl Job<'_> {
         self.subscriptions.iter().any(|subscription| subscription.collection == collection.name)
     }
 
-    fn installer(&self, restore: &wire::Restore, started_ms: u64) -> Installer<'_> {
+    fn installer<'e>(
+        &'e self,
+        restore: &wire::Restore,
+        started_ms: u64,
+        erasures: &'e Erasures,
+    ) -> Installer<'e> {
         let Self { client, storage, observer, plan, options, .. } = *self;
         let subscription_ids = self.subscriptions.iter().map(|old| old.definition.id);
         Installer {
@@ -222,13 +243,16 @@ impl Job<'_> {
             subscribed: self.subscriptions.iter().map(|old| old.definition.collection).collect(),
             shard_times: plan.cut.shard_times(started_ms),
             remaining_from_ms: options.remaining_expiry.then_some(started_ms),
-            with_keys: options.collection.is_none(),
+            with_keys: options.collection.is_none() || (restore.undoes_keys && !options.is_copy()),
             files_before: 0,
             claims: Claims::default(),
+            erasures,
         }
     }
 
-    async fn fill(&self, restore: &wire::Restore, started_ms: u64) -> Result<()> {
+    async fn fill(&self, restore: &wire::Restore, started_ms: u64, erasures: &mut Erasures) -> Result<()> {
+        // From here on, the nodes refuse erasures in the restored collections.
+        Box::pin(erasures.catch_up(self.client, self.storage, self.observer)).await?;
         let cut = &self.plan.cut;
         for (collection, &id) in self.collections.iter().zip(&restore.collections) {
             // Documents that have expired since the cut give their events as soon as all are installed.
@@ -237,7 +261,7 @@ impl Job<'_> {
             }
         }
         (self.observer)(Event::Phase(Phase::Restore, self.plan.files().count()));
-        self.installer(restore, started_ms).run().await?;
+        self.installer(restore, started_ms, erasures).run().await?;
         let (highest, map) = (cut.positions.highest(HashRange::ALL), self.client.map().await?);
         // The cluster that was backed up is past all versions that it has given out.
         let is_own = self.plan.cluster.as_deref() == Some(map.cluster_id());

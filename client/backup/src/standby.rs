@@ -22,6 +22,7 @@ use borough_proto::wire::{self, StandbyRound};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::erasures::Erasures;
 use crate::format::{Cut, Damage};
 use crate::plan::Plan;
 use crate::restore::install::{Claims, Installer};
@@ -310,7 +311,10 @@ impl<'a> Standby<'a> {
         }
         let observer = if round.full { self.observer } else { &drop };
         observer(Event::Phase(Phase::Restore, plan.files().count()));
+        // A standby gets the erasures as changes.
+        let erasures = &Erasures::default();
         let installer = Installer {
+            erasures,
             client: self.client,
             storage,
             observer,

@@ -112,8 +112,8 @@ pub struct RestoreArgs {
     /// The cut to restore, as shown by `backup list` [default: the latest]
     #[arg(long, value_name = "N")]
     pub cut: Option<u64>,
-    /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), RFC 3339, Unix time or '10m ago'. If it is after
-    /// the last cut, an incremental backup is taken first
+    /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), '2026-03-01 14:30 Europe/Paris', RFC 3339,
+    /// Unix time or '10m ago'. If it is after the last cut, an incremental backup is taken first
     #[arg(long, value_name = "TIME", value_parser = typed_time, conflicts_with = "cut")]
     pub at: Option<TypedTime>,
     /// Always refused, with the flags to use instead
@@ -134,8 +134,8 @@ pub struct RestoreArgs {
     /// Restore the partition without asking
     #[arg(long, short, requires = "partition")]
     pub yes: bool,
-    /// Restore the partition although its id was erased since
-    #[arg(long, requires = "partition")]
+    /// Also restore the data that was erased after that point, which is otherwise left out
+    #[arg(long)]
     pub even_if_erased: bool,
     /// Restore only this collection. With --partition, separate several by commas
     #[arg(long, value_name = "NAME")]

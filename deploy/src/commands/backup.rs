@@ -180,6 +180,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.typed_time = args.at.as_ref().map(|at| at.text.clone());
     options.storage_flags = storage_flags(&args.source.bucket)?;
     options.pin = args.pin;
+    options.even_if_erased = args.even_if_erased;
     options.collection = args.collection;
     options.rename = args.rename;
     options.enforce_references = args.enforce_references;

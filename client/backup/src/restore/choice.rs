@@ -55,6 +55,7 @@ impl RestoreOptions {
         flags.extend(self.enforce_references.then_some("--enforce-references"));
         flags.extend(self.remaining_expiry.then_some("--expiry=remaining"));
         flags.extend(self.skip_subscriptions.then_some("--no-subscriptions"));
+        flags.extend(self.even_if_erased.then_some("--even-if-erased"));
         flags
     }
 }

@@ -1,6 +1,7 @@
 //! Sends the records of a cut to the shards: pages in parallel slices, then changes in order.
 //!
-//! Shards remember the last step of each slice, so a resumed restore must form the same batches.
+//! Shards remember the last step of each slice, so a resumed restore must form the same batches. Erased data is therefore
+//! taken out only after they are formed: the resumed restore may know of more erasures.
 
 mod claims;
 
@@ -9,10 +10,12 @@ use std::collections::{HashMap, HashSet};
 use anyhow::Result;
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::positions::Positions;
-use borough_proto::wire::CopyRecord;
+use borough_proto::wire::{self, CopyRecord};
+use borough_proto::{ClusterMap, CollectionId};
 use futures::future::try_join_all;
 use prost::Message as _;
 
+use crate::erasures::Erasures;
 use crate::format::DataFile;
 use crate::plan::Plan;
 use crate::{Event, Observer, Storage};
@@ -46,6 +49,7 @@ pub struct Installer<'a> {
     /// The files that the same restore has installed before this plan.
     pub files_before: u64,
     pub claims: Claims,
+    pub erasures: &'a Erasures,
 }
 
 impl Installer<'_> {
@@ -78,7 +82,7 @@ impl Installer<'_> {
                 {
                     if step >= resume_at {
                         let count = batch.iter().filter(|record| !record.claim).count();
-                        client.install(self.restore, slice, step, batch).await?;
+                        Box::pin(self.send(slice, step, batch)).await?;
                         observer(Event::Records(count));
                     }
                 }
@@ -86,6 +90,41 @@ impl Installer<'_> {
             observer(Event::Step);
         }
         Ok(())
+    }
+
+    async fn send(&self, slice: u64, step: u64, mut records: Vec<CopyRecord>) -> Result<()> {
+        let map = self.client.map().await?;
+        if !self.erasures.is_empty() {
+            records.retain_mut(|record| self.redact(record, &map));
+        }
+        let mut batch = wire::Install { fill: self.restore, slice, step, records, ..Default::default() };
+        if batch.records.iter().any(|record| record.idempotency.is_some()) {
+            batch.collection_ids = self.ids.iter().map(|(&old, &new)| (old, new)).collect();
+            batch.is_own_backup = self.plan.cluster.as_deref() == Some(map.cluster_id());
+        }
+        Ok(self.client.install_batch(batch).await?)
+    }
+
+    /// Removes erased data from a translated record. Returns whether anything is left to install.
+    fn redact(&self, record: &mut CopyRecord, map: &ClusterMap) -> bool {
+        if let Some(key) = &mut record.idempotency {
+            self.erasures.redact_response(key);
+            return true;
+        }
+        if let Some(change) = &mut record.backlog {
+            return self.erasures.redact_event(change);
+        }
+        let (erasures, id) = (self.erasures, record.id.as_str());
+        // A copy also lacks what was erased from an earlier copy of its name.
+        let is_erased = erasures.has(id)
+            && (self
+                .ids
+                .iter()
+                .any(|(&old, &new)| new == record.collection && erasures.covers_saved(old, id))
+                || map
+                    .collection_by_id(CollectionId(record.collection))
+                    .is_some_and(|own| erasures.covers(&own.name, id)));
+        !is_erased
     }
 
     /// The record as the cluster should hold it, unless it is not part of this restore. `time_ms` is its shard's.

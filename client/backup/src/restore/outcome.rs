@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::{Job, subscriptions, violations, wait_unless_blocked};
 use crate::Event;
+use crate::erasures::{self, Erasures};
 use crate::format::Collection;
 
 #[derive(Debug, Clone, Serialize)]
@@ -22,6 +23,8 @@ pub struct Restored {
     pub time_ms: u64,
     pub collections: Vec<String>,
     pub subscriptions: Vec<String>,
+    /// The documents that were left out, because they have been erased since.
+    pub erased: u64,
     /// Everything that was asked for is back only if this is empty.
     #[serde(rename = "notRestored")]
     pub not_restored: Vec<NotRestored>,
@@ -52,8 +55,12 @@ pub(super) fn lacks(collection: &str) -> String {
 }
 
 impl Job<'_> {
-    /// Reports on a restore whose collections are open again.
-    pub(super) async fn report(&self, restore: &wire::Restore) -> Result<()> {
+    /// Reports on a restore whose collections are open again. Returns how many erased documents it has left out.
+    pub(super) async fn report(&self, restore: &wire::Restore, erasures: &Erasures) -> Result<u64> {
+        let left_out = Box::pin(self.count_left_out(erasures)).await?;
+        if left_out.documents > 0 {
+            (self.observer)(Event::Notice(erasures::left_out(left_out.documents)));
+        }
         let map = self.client.map().await?;
         if self.options.collection.is_none() {
             self.report_other_collections(&map);
@@ -79,7 +86,8 @@ impl Job<'_> {
                 (self.observer)(Event::Notice(text.to_owned()));
             }
             // The restore cannot be resumed any more, so a failure is a part of its result.
-            let problem = Box::pin(self.problem_of(info)).await;
+            let erased = source.map_or(0, |(collection, _)| left_out.orphans_max(collection, info));
+            let problem = Box::pin(self.problem_of(info, erased, &map)).await;
             if let Some(problem) = problem.unwrap_or_else(|error| Some(format!("was not checked: {error:#}")))
             {
                 let label = info.label(map.wire());
@@ -87,7 +95,7 @@ impl Job<'_> {
                 (self.observer)(Event::not_restored(kind, name, format!("{label} {problem}")));
             }
         }
-        Ok(())
+        Ok(left_out.documents)
     }
 
     /// Those that the backup lacks. They can hold parts of transactions that the restore has undone.
@@ -130,8 +138,9 @@ impl Job<'_> {
         }
     }
 
-    /// Waits for an index or a reference, and says which documents keep it from becoming ready.
-    async fn problem_of(&self, info: &IndexInfo) -> Result<Option<String>> {
+    /// Waits for an index or a reference, and says which documents keep it from becoming ready. Up to `erased` orphans
+    /// only give a warning, because erasures explain them.
+    async fn problem_of(&self, info: &IndexInfo, erased: u64, map: &ClusterMap) -> Result<Option<String>> {
         wait_unless_blocked(self.client, info).await?;
         if self.client.map().await?.index(info.id).is_some_and(|now| now.state() == IndexState::Ready) {
             return Ok(None);
@@ -142,7 +151,15 @@ impl Job<'_> {
             Some(_) => "is not enforced, because it has orphans",
             None => "is not ready, because documents violate it",
         };
-        Ok(Some(format!("{problem} ({count}): {}; correct or delete those documents", keys.join(", "))))
+        let problem = format!("{problem} ({count}): {}; correct or delete those documents", keys.join(", "));
+        if count > erased {
+            return Ok(Some(problem));
+        }
+        (self.observer)(Event::Warning(format!(
+            "{} {problem}, whose targets were erased",
+            info.label(map.wire())
+        )));
+        Ok(None)
     }
 }
 

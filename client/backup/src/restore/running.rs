@@ -17,7 +17,7 @@ const RENEW_EVERY: Duration = Duration::from_secs(5);
 
 impl Job<'_> {
     /// Runs `work` while the chains that it reads are marked. The storage may be read-only.
-    pub(super) async fn with_marks(&self, work: impl Future<Output = Result<()>>) -> Result<()> {
+    pub(super) async fn with_marks<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         let (storage, cut) = (self.storage, &self.plan.cut);
         // A moment between two chains needs both.
         let listed = Chain::list(storage).await?.into_iter().filter(|chain| chain.cuts.contains(&cut.number));
