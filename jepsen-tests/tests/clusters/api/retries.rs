@@ -8,7 +8,7 @@ use borough_proto::error::ProblemType;
 use borough_proto::limits::DEADLINE_MAX;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, reshard};
 use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
@@ -170,5 +170,26 @@ async fn a_key_holds_across_transports_and_restores_but_not_for_a_recreated_coll
     run(&["restore", "--from", &backup, "--collection", "orders", "--replace"]).await?;
     check_eq!(until(HEAL_LIMIT, "the retries", || async { Ok(succeed(&rest, "a").await?) }).await?, first);
     check_eq!(http.document("/v1/orders/a").await?.context("not restored")?["n"], json!(4));
+
+    // Each of these is undone, except the transaction's write to `users`. A split must not change that.
+    let restore = ["restore", "--from", &backup, "--cut", "1", "--collection", "orders", "--replace"];
+    for (client, prefix) in [(&rest, "c"), (&direct, "d")] {
+        let undone = succeed(client, prefix).await?;
+        run(&restore).await?;
+        reshard::run(&http, cluster.status().await?.shards[0].id, false).await?;
+        for (number, (retry, old)) in write_all(client, prefix).await.into_iter().zip(undone).enumerate() {
+            match retry {
+                Err(error @ Error::IdempotencyKeyReused(_)) if number == 5 => {
+                    ensure!(error.to_string().contains("only some of its collections"), "{error}");
+                }
+                retry => ensure!(number != 5 && retry? != old, "write {number} was replayed"),
+            }
+        }
+        check_eq!(
+            http.document(&format!("/v1/orders/{prefix}")).await?.context("not written")?["n"],
+            json!(3)
+        );
+        check_eq!(succeed(client, "a").await?, first);
+    }
     Ok(())
 }

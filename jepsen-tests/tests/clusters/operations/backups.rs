@@ -5,6 +5,7 @@
 mod busy;
 mod customers;
 mod encrypted;
+mod erased;
 mod failures;
 mod fixture;
 mod histories;
@@ -54,6 +55,7 @@ async fn commands() -> Result<()> {
     cases.run("encrypted backups need their keys", Box::pin(encrypted::keys(source, target))).await;
     cases.run("a restore creates the shards that it needs", Box::pin(round_trip::splits(target))).await;
     cases.run("references are checked again", Box::pin(references::run(source))).await;
+    cases.run("erased data is left out", Box::pin(erased::run(source, target))).await;
     cases.finish().with_context(|| target.logs(10))
 }
 

@@ -114,7 +114,7 @@ async fn lists_orphan(http: &Http, key: &str) -> Result<()> {
 }
 
 /// Waits until the resource contains `text`.
-async fn shows(http: &Http, path: &str, text: &str) -> Result<()> {
+pub async fn shows(http: &Http, path: &str, text: &str) -> Result<()> {
     until(HEAL_LIMIT, text, || async {
         let answer = http.get(path).expect(200).await?;
         ensure!(String::from_utf8_lossy(&answer.body).contains(text), "{answer}");

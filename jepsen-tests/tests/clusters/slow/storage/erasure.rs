@@ -191,7 +191,9 @@ async fn cuts_are_whole(location: &Path, person: &Person) -> Result<()> {
     let target = Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, ..Options::default() }).await?;
     let (http, shell) = (target.http(), Shell::new(&target, location));
     shell.says("backup verify --from @ --deep", " 0 problems").await?;
-    for (name, cut) in [("first", " --cut 1"), ("second", " --cut 2"), ("last", "")] {
+    shell.says("restore --from @ --collection people --as without --cut 1", "left out 1 document").await?;
+    check_eq!(http.document(&format!("/v1/without/{}", person.id)).await?, None);
+    for (name, cut) in [("first", " --cut 1 --even-if-erased"), ("second", " --cut 2"), ("last", "")] {
         shell.ok(&format!("restore --from @ --collection people --as {name}{cut}")).await?;
         let is_late = name != "first";
         for other in &person.neighbours {
