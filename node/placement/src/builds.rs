@@ -19,33 +19,20 @@ fn is_complete(progress: &IndexProgress) -> bool {
     progress.built && progress.violations == 0
 }
 
+/// [`Observed`] keeps them sorted.
+fn progress_in(replica: &wire::ReplicaReport, index: u32) -> Option<&IndexProgress> {
+    replica.indexes.get(replica.indexes.binary_search_by_key(&index, |progress| progress.index).ok()?)
+}
+
 /// The newest report of each shard that has one.
 fn reports<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -> Vec<&'o IndexProgress> {
     let newest = |shard: &wire::ShardInfo| {
-        let reported = observed.replicas(ShardId(shard.id)).filter_map(|(_, replica)| {
-            Some((replica.applied_index, replica.indexes.iter().find(|progress| progress.index == index)?))
-        });
+        let reported = observed
+            .replicas(ShardId(shard.id))
+            .filter_map(|(_, replica)| Some((replica.applied_index, progress_in(replica, index)?)));
         reported.max_by_key(|(applied, _)| *applied).map(|(_, progress)| progress)
     };
     map.shards.iter().filter_map(newest).collect()
-}
-
-/// The builds that are complete or cancelled.
-pub fn ended(
-    catalog: &wire::Catalog,
-    map: &wire::ClusterMap,
-    observed: &Observed,
-) -> Vec<wire::EndOperation> {
-    let end = |change| if let Change::EndOperation(end) = change { Some(end) } else { None };
-    changes(catalog, map, observed).into_iter().filter_map(end).collect()
-}
-
-/// The changes that take the other builds to their next rounds, where that is due.
-#[doc(hidden)]
-pub fn rounds(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
-    let mut changes = changes(catalog, map, observed);
-    changes.retain(|change| matches!(change, Change::IndexRound(_)));
-    changes
 }
 
 /// The change that starts to rebuild a word index, if one is due.
@@ -55,11 +42,10 @@ pub fn rebuild(map: &wire::ClusterMap, stamp_ms: u64) -> Option<Change> {
     Some(Change::Index(wire::IndexChange { index, stamp_ms, ..Default::default() }))
 }
 
-fn changes(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
-    let change = |build: &wire::Operation| {
-        let all_led = map.shards.iter().all(|shard| observed.leader(ShardId(shard.id)).is_some());
-        next(map, build, &reports(map, observed, build.index), all_led)
-    };
+/// The changes that end the builds which are complete or cancelled, and take others to their next rounds.
+pub fn changes(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Observed) -> Vec<Change> {
+    let all_led = map.shards.iter().all(|shard| observed.leader(ShardId(shard.id)).is_some());
+    let change = |build: &wire::Operation| next(map, build, &reports(map, observed, build.index), all_led);
     catalog.operations.iter().filter(|operation| is_open_build(operation)).filter_map(change).collect()
 }
 
@@ -70,7 +56,7 @@ fn next(
     reports: &[&IndexProgress],
     all_led: bool,
 ) -> Option<Change> {
-    let round = map.indexes.iter().find(|index| index.id == build.index).map_or(0, |index| index.round);
+    let round = map.find_index(build.index).map_or(0, |index| index.round);
     let may_end = build.state() == OperationState::Running && map.reshard_holding_builds().is_none();
     let confirmed = reports.iter().filter(|shard| is_complete(shard) && shard.round == round).count();
     let is_confirmed = may_end && confirmed == map.shards.len();
@@ -116,7 +102,7 @@ pub fn recorded_names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
 pub fn names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
     let from_map = |build: &wire::Operation| {
         let map = catalog.map.as_ref()?;
-        let index = map.indexes.iter().find(|index| index.operation == build.id)?;
+        let index = map.find_index(build.index)?;
         Some((build.id.to_string(), indexes::name(map, index)?))
     };
     let is_unnamed =
@@ -135,7 +121,7 @@ pub(crate) fn describe(
     (status.bytes_done, status.bytes_total) = (build.bytes, build.bytes);
     if build.state() == OperationState::Done {
         status.moves_done = status.moves_total;
-    } else if let Some(index) = map.indexes.iter().find(|index| index.id == build.index) {
+    } else if let Some(index) = map.find_index(build.index) {
         let reports = reports(map, observed, index.id);
         status.moves_done = reports.iter().filter(|shard| is_complete(shard)).count() as u64;
         status.bytes_done = reports.iter().map(|shard| shard.bytes_done).sum();
@@ -152,7 +138,7 @@ fn obstacle(map: &wire::ClusterMap, observed: &Observed, index: u32) -> Option<S
         let Some((leader, report)) = observed.leading(shard.into()) else {
             return observed.is_leaderless(shard).then(|| format!("shard {} has no leader", info.id));
         };
-        let is_built = report.indexes.iter().any(|progress| progress.index == index && progress.built);
+        let is_built = progress_in(report, index).is_some_and(|progress| progress.built);
         (!is_built && observed.is_full(leader)).then(|| format!("the disk of node {} is full", leader.get()))
     };
     map.shards.iter().find_map(of_shard).or_else(|| {
@@ -162,7 +148,7 @@ fn obstacle(map: &wire::ClusterMap, observed: &Observed, index: u32) -> Option<S
 }
 
 fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&IndexProgress]) -> Option<String> {
-    let collection = &map.collections.iter().find(|info| info.id == index.collection)?.name;
+    let collection = &map.find_collection(index.collection)?.name;
     let fields = index.fields.iter().map(|field| field.path.as_str()).collect::<Vec<_>>().join(", ");
     // `conditions::without_ids` hides what follows these words.
     let mut text = match reports.iter().map(|shard| shard.violations).sum::<u64>() {

@@ -15,6 +15,7 @@ use wire::catalog_command::Change;
 use borough_proto::membership::invitation_of;
 
 mod backups;
+mod batch;
 pub mod changes;
 #[doc(hidden)]
 pub mod engines;
@@ -55,16 +56,13 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
         }
         return refusal;
     }
-    if let Some((map, change)) = catalog.map.as_ref().zip(command.change.as_ref())
-        && let Some(refusal) = standby::refusal(map, change)
-            .or_else(|| subscriptions::refusal(map, change))
-            .or_else(|| unconfirmed::refusal(map, change))
-    {
-        return refusal;
+    if let Some(refused) = refusal(catalog, command.change.as_ref()) {
+        return refused;
     }
     let before = unconfirmed::Before::of(catalog);
     let reply = match command.change {
         Some(Change::RaiseFormat(_)) => changed(),
+        Some(Change::Batch(batch)) => batch::apply(catalog, batch),
         Some(Change::Index(change)) => indexes::change(catalog, change),
         Some(Change::IndexRound(next)) => indexes::next_round(catalog, &next),
         Some(Change::SetChanges(set)) => changes::set(catalog, set),
@@ -106,6 +104,14 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     }
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     wire::CatalogReply { epoch, ..reply }
+}
+
+/// Why the state of the cluster rules out a change.
+fn refusal(catalog: &wire::Catalog, change: Option<&Change>) -> Option<wire::CatalogReply> {
+    let (map, change) = catalog.map.as_ref().zip(change)?;
+    standby::refusal(map, change)
+        .or_else(|| subscriptions::refusal(map, change))
+        .or_else(|| unconfirmed::refusal(map, change))
 }
 
 fn refuse(reason: impl Into<String>) -> wire::CatalogReply {

@@ -343,8 +343,11 @@ impl Observed {
         }
     }
 
-    fn store_report(&mut self, heard: Instant, report: wire::NodeReport) {
+    fn store_report(&mut self, heard: Instant, mut report: wire::NodeReport) {
         let node = NodeId(report.node);
+        for replica in &mut report.replicas {
+            replica.indexes.sort_by_key(|progress| progress.index);
+        }
         self.starts.remove(&node);
         let role =
             |replica: &wire::ReplicaReport| (replica.meta, replica.shard, replica.replica, replica.leader);

@@ -118,7 +118,10 @@ pub fn conditions(
         if kind == "purge" && purges::current(catalog).is_some_and(|(first, _)| first.id < number) {
             return None;
         }
-        let index = map.indexes.iter().find(|index| index.operation == number);
+        let index = catalog
+            .find_operation(number)
+            .filter(|_| kind == "index")
+            .and_then(|build| map.find_index(build.index));
         // `index_blocked` has the remedy for that.
         if index.is_some_and(|index| builds::blocking(map, observed, index.id) > 0) {
             return None;

@@ -65,10 +65,16 @@ async fn define(node: &Arc<Node>) {
     let mut maps = node.map.watch();
     loop {
         let leaders = Leader::all(node, |_| true);
+        let before: Vec<_> =
+            leaders.iter().map(|leader| leader.machine().index_work(&leader.map())).collect();
         let syncs: Vec<_> = leaders.iter().map(backfill::sync_definitions).collect();
         join_all(syncs).await.into_iter().for_each(logged);
-        // The request that creates an index on an empty collection waits for this.
-        let builds: Vec<_> = leaders.iter().map(backfill::build_empty).collect();
+        // The request that creates an index on an empty collection waits for this. `build` takes care of any that it misses.
+        let builds: Vec<_> = leaders
+            .iter()
+            .zip(&before)
+            .map(|(leader, work)| backfill::build_empty(leader, &work.missing))
+            .collect();
         let built = join_all(builds).await;
         let rounds: Vec<_> = leaders.iter().map(backfill::sync_rounds).collect();
         if join_all(rounds).await.into_iter().chain(built).any(logged) {
@@ -104,6 +110,8 @@ async fn build(node: &Arc<Node>) {
     loop {
         let (mut before, mut worked) = (std::mem::take(&mut sizes), false);
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
+            // The list may be long, and `define` builds the empty ones meanwhile.
+            let Some(index) = leader.machine().indexes.load().by_id(index.info.id).cloned() else { continue };
             let key = (leader.id(), index.info.id);
             let mut size = before.remove(&key).unwrap_or_else(|| step_size(&index.info));
             worked |= take_turn(node, &leader, &index, &mut size).await;

@@ -24,6 +24,8 @@ use crate::{clock, quotas, readiness, state};
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
 const SHARDS_BEHIND_REPORTED_MAX: usize = 16;
+/// The running builds that a shard reports, besides those that documents block. Younger ones end after these (I8).
+const BUILDS_REPORTED_MAX: usize = borough_proto::limits::DEFINITIONS_AT_ONCE_MAX;
 /// As in the alert `ClockWrong`.
 const CLOCK_OFFSET_SECONDS_MAX: i64 = 5;
 
@@ -312,8 +314,14 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
         .unfinished
         .iter()
         .filter(|index| !index.is_counter() && !index.dropped && !is_ready(index.info.id));
+    let is_paused = |id| map.index(id).is_some_and(|info| info.state() == wire::IndexState::Paused);
+    let (held, mut running): (Vec<_>, Vec<_>) =
+        open.partition(|index| index.violations > 0 || is_paused(index.info.id));
+    running.sort_unstable_by_key(|index| index.info.id);
+    running.truncate(BUILDS_REPORTED_MAX);
+    let shown = held.into_iter().chain(running);
     let mut all: Vec<_> =
-        open.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect();
+        shown.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect();
     all.extend(
         machine
             .hidden_keys

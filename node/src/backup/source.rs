@@ -241,7 +241,7 @@ pub async fn progress(leader: &Leader, slice: wire::Install) -> Result<wire::Bac
 /// # Errors
 /// As [`page`].
 pub(crate) async fn index_progress(leader: &Leader, id: u32) -> Result<wire::BackupReply, Fault> {
-    let index = leader.machine().indexes.load().all().find(|index| index.info.id == id).cloned();
+    let index = leader.machine().indexes.load().by_id(id).cloned();
     let Some((index, shard)) = index.zip(leader.map().shard(leader.id()).cloned()) else {
         return Ok(wire::BackupReply::default());
     };

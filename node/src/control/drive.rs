@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::format::Feature;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -16,6 +17,7 @@ use super::reconfigure::{reconfigure, wait_of};
 use crate::clock::now_ms;
 use crate::fault::crash;
 use crate::node::Node;
+use crate::placement::catalog::indexes::is_open_build;
 use crate::placement::plan::{self, Act, Planner, Step};
 use crate::placement::{builds, conversion, purge};
 use crate::raft::Wait;
@@ -31,6 +33,11 @@ const STEP_MAX: Duration = Duration::from_secs(30);
 const RECORD_MAX: Duration = Duration::from_secs(5);
 /// After a transfer a group's leader is left alone for this long, so that reports can follow.
 const TRANSFER_REST: Duration = Duration::from_secs(3);
+/// Every change stores the whole catalog. Resting for this long per open build keeps the number of changes from growing
+/// with the number of builds.
+const REST_PER_BUILD: Duration = Duration::from_micros(250);
+/// Writes of misfits wait during some rounds, so those must not last long.
+const BUILD_REST_MAX: Duration = Duration::from_secs(3);
 
 /// Groups that are worked on, and groups whose leader was just moved.
 #[derive(Default)]
@@ -45,12 +52,16 @@ pub async fn run(node: Arc<Node>) {
     let mut planner = Planner::default();
     // The map's epoch while empty replicas are added, and since when it has been the same.
     let mut progress = (None, Instant::now());
+    let mut builds_due = Instant::now();
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         let only_builds = tokio::select! {
             _ = ticks.tick() => false,
-            () = node.reports().index_built.notified() => true,
+            () = async {
+                tokio::time::sleep_until(builds_due).await;
+                node.reports().index_built.notified().await;
+            } => true,
             () = node.stop.cancelled() => return,
         };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);
@@ -62,7 +73,7 @@ pub async fn run(node: Arc<Node>) {
         let catalog = node.catalog.shared();
         let Some(map) = &catalog.map else { continue };
         if only_builds {
-            advance_index_builds(&node, &catalog, map).await;
+            advance_index_builds(&node, &catalog, map, &mut builds_due).await;
             continue;
         }
         let (settings, now) = (&node.config.placement, (started, now_ms()));
@@ -80,7 +91,7 @@ pub async fn run(node: Arc<Node>) {
         // Proposed together, the records of one round share a log flush.
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
         futures::future::join_all(steps).await;
-        advance_index_builds(&node, &catalog, map).await;
+        advance_index_builds(&node, &catalog, map, &mut builds_due).await;
         let step = conversion::next(&catalog, map, &node.observed.lock(), now_ms());
         let purge_steps =
             purge::next(&catalog, map, &node.observed.lock(), node.config.purge_period, now_ms());
@@ -90,16 +101,32 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-async fn advance_index_builds(node: &Arc<Node>, catalog: &wire::Catalog, map: &wire::ClusterMap) {
-    let ended = builds::ended(catalog, map, &node.observed.lock());
-    for end in ended {
-        tracing::info!(operation = end.operation, "index build ended");
-        record(node, Change::EndOperation(wire::EndOperation { stamp_ms: now_ms(), ..end })).await;
+/// Does nothing before `due`.
+async fn advance_index_builds(
+    node: &Arc<Node>,
+    catalog: &wire::Catalog,
+    map: &wire::ClusterMap,
+    due: &mut Instant,
+) {
+    if Instant::now() < *due {
+        return;
     }
-    let rounds = builds::rounds(catalog, map, &node.observed.lock());
-    for change in rounds.into_iter().chain(builds::rebuild(map, now_ms())) {
+    let mut changes = builds::changes(catalog, map, &node.observed.lock());
+    for change in &mut changes {
+        if let Change::EndOperation(end) = change {
+            tracing::info!(operation = end.operation, "index build ended");
+            end.stamp_ms = now_ms();
+        }
+    }
+    let open = catalog.operations.iter().filter(|operation| is_open_build(operation)).count();
+    let rest = if changes.is_empty() { 0 } else { u32::try_from(open).unwrap_or(u32::MAX) };
+    if changes.len() > 1 && map.has(Feature::CatalogBatches) {
+        changes = wire::CatalogBatch::all_of(changes).into_iter().map(Change::Batch).collect();
+    }
+    for change in changes.into_iter().chain(builds::rebuild(map, now_ms())) {
         record(node, change).await;
     }
+    *due = Instant::now() + (REST_PER_BUILD * rest).min(BUILD_REST_MAX);
 }
 
 async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {

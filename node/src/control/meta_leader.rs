@@ -7,6 +7,7 @@ use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::format::Feature;
 use borough_proto::unconfirmed::{ask_leaders, collection, still_closing};
+use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
@@ -120,6 +121,23 @@ pub async fn propose(
     .await
 }
 
+/// The command for a caller's batch, which may only change definitions.
+pub(crate) fn definitions(node: &Node, mut batch: wire::CatalogBatch) -> Result<Change, &'static str> {
+    if !node.map.get().has(Feature::CatalogBatches) {
+        return Err(
+            "changing many definitions at once needs a newer data format; run `borough cluster upgrade`",
+        );
+    }
+    for command in &mut batch.commands {
+        match &mut command.change {
+            Some(Change::Index(change)) => change.stamp_ms = crate::clock::now_ms(),
+            Some(Change::PutCollection(_) | Change::SetChanges(_)) => {}
+            _ => return Err("the batch has a command that changes no definition"),
+        }
+    }
+    Ok(Change::Batch(batch))
+}
+
 /// This node's replica of the catalog if it leads, once a quorum was asked: a leader that was stopped does not know that another
 /// was elected, and learns it so. Where no quorum answers what it knows is better than nothing.
 pub async fn leading(node: &Node) -> Option<Arc<Group>> {
@@ -141,7 +159,7 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
         leader_node: leader.map_or(0, NodeId::get),
     };
     let Some(meta) = node.meta() else { return elsewhere(None) };
-    if let Some(wire::catalog_command::Change::Join(join)) = &command.change {
+    if let Some(Change::Join(join)) = &command.change {
         return match admission::register(node, Arc::clone(&meta), join.clone()).await {
             Some(reply) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
             None => elsewhere(meta.leader_node()),
@@ -173,7 +191,7 @@ async fn refuse_reuse(node: &Node, command: &wire::CatalogCommand) -> Option<wir
     if map.has(Feature::ConfirmedChanges) {
         return unconfirmed::refusal(map.wire(), change);
     }
-    let wire::catalog_command::Change::PutCollection(put) = change else { return None };
+    let Change::PutCollection(put) = change else { return None };
     let name = &put.collection.as_ref()?.name;
     if map.collection(name).is_some() || !node.catalog.saw_deletion_of(name) {
         return None;
@@ -231,7 +249,7 @@ mod tests {
         let (new, old) = ("0.3.0+f3.run", "0.1.0+f2.run");
         let nodes = vec![wire::NodeInfo { id: 1, version: new.to_owned(), ..Default::default() }];
         let map = wire::ClusterMap { format: 2, nodes, ..Default::default() };
-        let command = wire::CatalogCommand { change: Some(wire::catalog_command::Change::RaiseFormat(3)) };
+        let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(3)) };
         let refusal = |version: &str| {
             let mut observed = Observed::new(Duration::from_secs(600), Duration::from_secs(900));
             observed.report(wire::NodeReport { node: 1, version: version.to_owned(), ..Default::default() });

@@ -71,7 +71,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }) => None,
         _ => Some(node.operating.lock().await),
     };
-    let catalog = node.catalog.catalog();
+    let catalog = node.catalog.shared();
     let Some(map) = &catalog.map else {
         return refused(Kind::Refused, "the cluster is not initialised");
     };
@@ -184,12 +184,12 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         let mut observed = node.observed.lock();
         // Why its moves waited may no longer be so.
         observed.forget_waits(reply.operation);
-        let outlook = plan::outlook(&node.catalog.catalog(), &observed);
+        let outlook = plan::outlook(&node.catalog.shared(), &observed);
         observed.expects(outlook);
     }
     let shown = match reply.operation {
         0 => wire::OperateReply { result: Kind::Ok.into(), ..Default::default() },
-        operation => show(node, &node.catalog.catalog(), operation),
+        operation => show(node, &node.catalog.shared(), operation),
     };
     wire::OperateReply { epoch: reply.epoch, ..shown }
 }
@@ -201,7 +201,7 @@ pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
     loop {
         {
             // Read each time, because a tick drops the reports of nodes that its map lacks.
-            let catalog = node.catalog.catalog();
+            let catalog = node.catalog.shared();
             let Some(map) = &catalog.map else { return };
             let mut observed = node.observed.lock();
             observed.lead(term).tick(map);
@@ -225,7 +225,7 @@ fn is_same(running: &wire::Reshard, wanted: wire::StartReshard) -> bool {
 }
 
 fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
-    match catalog.operations.iter().find(|operation| operation.id == id) {
+    match catalog.find_operation(id) {
         Some(operation) => {
             let shown = answer(&status(catalog, operation, &node.observed.lock(), true));
             wire::OperateReply { operation: id, ..shown }

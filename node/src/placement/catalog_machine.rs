@@ -21,6 +21,8 @@ const DELETED_MAX: usize = 1024;
 /// Applies catalog commands and publishes each new cluster map to the node.
 pub struct CatalogMachine {
     catalog: Mutex<Arc<wire::Catalog>>,
+    /// An equal catalog that commands are applied to. It is copied only if they have changed it.
+    draft: Mutex<Option<wire::Catalog>>,
     map: MapCell,
     /// The latest deletions that this process has applied. Below data format 4 the catalog keeps none.
     deleted: Mutex<VecDeque<String>>,
@@ -28,7 +30,7 @@ pub struct CatalogMachine {
 
 impl CatalogMachine {
     pub fn new(map: MapCell) -> Arc<Self> {
-        Arc::new(Self { catalog: Mutex::default(), map, deleted: Mutex::default() })
+        Arc::new(Self { catalog: Mutex::default(), draft: Mutex::default(), map, deleted: Mutex::default() })
     }
 
     /// The map as applied here; empty before the cluster is initialised.
@@ -47,7 +49,7 @@ impl CatalogMachine {
     }
 
     pub fn operation_state(&self, id: u64) -> Option<wire::OperationState> {
-        self.catalog.lock().operations.iter().find(|operation| operation.id == id).map(wire::Operation::state)
+        self.catalog.lock().find_operation(id).map(wire::Operation::state)
     }
 
     /// Whether a collection of this name was deleted, as far as this process remembers.
@@ -70,11 +72,11 @@ impl CatalogMachine {
     }
 
     fn publish(&self) {
-        let map = self.map();
-        if map.epoch == 0 {
+        let (catalog, published) = (self.shared(), self.map.get().epoch());
+        let Some(map) = catalog.map.as_ref().filter(|map| map.epoch != 0 && map.epoch != published) else {
             return;
-        }
-        match ClusterMap::try_from(map) {
+        };
+        match ClusterMap::try_from(map.clone()) {
             Ok(map) => {
                 self.map.offer(Arc::new(map));
             }
@@ -93,6 +95,7 @@ impl Machine for CatalogMachine {
             None => wire::Catalog::default(),
         };
         *self.catalog.lock() = Arc::new(catalog);
+        *self.draft.lock() = None;
         self.publish();
         Ok(())
     }
@@ -103,7 +106,7 @@ impl Machine for CatalogMachine {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
-        let mut next = self.catalog();
+        let mut next = self.draft.lock().take().unwrap_or_else(|| self.catalog());
         let replies = commands
             .iter()
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
@@ -115,14 +118,53 @@ impl Machine for CatalogMachine {
             })
             .collect();
         let mut changes = vec![(position.0, Some(position.1))];
-        if !commands.is_empty() {
+        let is_changed = !commands.is_empty() && next != *self.shared();
+        if is_changed {
             changes.push((Bytes::from_static(CATALOG_KEY), Some(next.encode_to_vec().into())));
         }
         space.apply(Batch { changes })?;
-        if next != *self.shared() {
-            *self.catalog.lock() = Arc::new(next);
+        if is_changed {
+            let copy = Arc::new(next.clone());
+            *self.catalog.lock() = copy;
+            self.publish();
         }
-        self.publish();
+        *self.draft.lock() = Some(next);
         Ok(replies)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::ReplicaId;
+    use wire::catalog_command::Change;
+
+    use super::*;
+    use crate::store::{Engine as _, MemoryEngine, SpaceId};
+
+    #[test]
+    fn an_unchanged_catalog_is_not_copied_stored_or_published() {
+        let (engine, cell) = (MemoryEngine::new(), MapCell::default());
+        let space = engine.open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
+        let (space, machine) = (VersionedSpace::new(space), CatalogMachine::new(cell.clone()));
+        // Returns whether the catalog was copied, stored and published.
+        let record = |change: Change| {
+            let (catalog, map) = (machine.shared(), cell.get());
+            space.apply(Batch { changes: vec![(Bytes::from_static(CATALOG_KEY), None)] }).unwrap();
+            let command = Bytes::from(wire::CatalogCommand { change: Some(change) }.encode_to_vec());
+            let position = (Bytes::from_static(b"applied"), Bytes::from_static(b"1"));
+            machine.apply(&space, &[(1, command)], position).unwrap();
+            let is_stored = space.get(CATALOG_KEY).unwrap().is_some();
+            [!Arc::ptr_eq(&catalog, &machine.shared()), is_stored, !Arc::ptr_eq(&map, &cell.get())]
+        };
+        let put = |name: &str| {
+            let collection = Some(wire::CollectionInfo { name: name.to_owned(), ..Default::default() });
+            Change::PutCollection(wire::PutCollectionRequest { collection, kept: None })
+        };
+        assert_eq!(record(Change::Init(wire::InitCatalog::default())), [true; 3]);
+        assert_eq!(record(put("posts")), [true; 3]);
+        assert_eq!(record(put("posts")), [false; 3]);
+        assert_eq!(record(put("Refused")), [false; 3]);
+        assert_eq!(record(put("tags")), [true; 3]);
+        assert_eq!(cell.get().wire().collections.len(), 3);
     }
 }

@@ -90,6 +90,7 @@ fn may_call(role: Role, path: &str) -> bool {
         "Cluster/Status"
         | "Cluster/Operate"
         | "Cluster/ChangeIndex"
+        | "Cluster/ChangeDefinitions"
         | "Cluster/RecordChanges"
         | "Cluster/PutCollection"
         | "Cluster/DeleteCollection"

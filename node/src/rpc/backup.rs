@@ -108,6 +108,10 @@ impl BackupService {
                 self.propose(Change::Index(change), deadline).await
             }
             Some(Call::SetChanges(set)) => self.propose(Change::SetChanges(set), deadline).await,
+            Some(Call::Definitions(batch)) => {
+                let change = meta_leader::definitions(&self.node, batch);
+                self.propose(change.map_err(|why| Fault::new(FaultCode::Invalid, why))?, deadline).await
+            }
             Some(Call::SplitFor(bytes)) => {
                 let catalog = Some(Box::pin(split_for(&self.node, bytes)).await?);
                 Ok(wire::BackupReply { catalog, ..Default::default() })
@@ -256,6 +260,7 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
         Some(
             Call::CreateIndex(_)
             | Call::SetChanges(_)
+            | Call::Definitions(_)
             | Call::SplitFor(_)
             | Call::Progress(_)
             | Call::IndexProgress(_)

@@ -169,6 +169,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         self.propose(Change::Index(change)).await.map(Response::new)
     }
 
+    async fn change_definitions(
+        &self,
+        request: Request<wire::CatalogBatch>,
+    ) -> Result<Response<wire::CatalogReply>, Status> {
+        let change = meta_leader::definitions(&self.0, request.into_inner());
+        self.propose(change.map_err(Status::failed_precondition)?).await.map(Response::new)
+    }
+
     async fn status(
         &self,
         request: Request<wire::StatusRequest>,

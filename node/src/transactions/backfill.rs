@@ -7,7 +7,7 @@ use borough_proto::format::Feature;
 use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
 use bytes::Bytes;
-use futures::future::{join, try_join_all};
+use futures::future::{join, join_all, try_join_all};
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
@@ -18,6 +18,16 @@ use crate::state::{self, txn};
 
 /// The usual number of documents in one step. Writes to the shard wait while it is applied.
 pub const STEP_DOCUMENTS: usize = 250;
+/// Small tasks that are proposed together, so that they share a flush of the log.
+const TASKS_AT_ONCE_MAX: usize = 256;
+
+async fn propose_all(host: &impl Host, tasks: Vec<Task>) -> Result<(), Fault> {
+    for tasks in tasks.chunks(TASKS_AT_ONCE_MAX) {
+        let proposals: Vec<_> = tasks.iter().map(|task| propose_task(host, task.clone())).collect();
+        join_all(proposals).await.into_iter().try_for_each(|result| result.map(drop))?;
+    }
+    Ok(())
+}
 
 /// Makes the shard's definitions match the map.
 ///
@@ -33,10 +43,11 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     let mut missing = host.machine().index_work(&map).missing.clone();
     missing.extend(counted.into_iter().map(Index::counter).filter(|info| indexes.lacks(info)));
     // Writes wait for revisions, so those must not queue behind a definition that a full disk refuses.
-    missing.sort_by_key(|info| info.revision == 0);
-    for info in missing {
+    let (revised, others): (Vec<_>, Vec<_>) = missing.into_iter().partition(|info| info.revision > 0);
+    for info in revised {
         propose_task(host, Task::Define(info)).await?;
     }
+    propose_all(host, others.into_iter().map(Task::Define).collect()).await?;
     drop_unused(host).await
 }
 
@@ -61,11 +72,8 @@ pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
         .unfinished
         .iter()
         .filter(|index| !index.dropped && map.is_deleted(index.info.id) && is_unused(&index.info));
-    let ids: Vec<u32> = deleted.map(|index| index.info.id).collect();
-    for id in ids {
-        drop_index(host, id).await?;
-    }
-    Ok(())
+    let drops: Vec<_> = deleted.map(|index| Task::Drop(index.info.id)).collect();
+    propose_all(host, drops).await
 }
 
 /// Takes the shard's builds to the rounds that the map has. Returns whether there was one to take.
@@ -84,11 +92,9 @@ pub(crate) async fn sync_rounds(host: &impl Host) -> Result<bool, Fault> {
     };
     let open =
         work.unfinished.iter().filter(|index| !index.dropped && index.info.state() != IndexState::Ready);
-    let rounds: Vec<_> = open.filter_map(next).collect();
-    for &round in &rounds {
-        propose_task(host, Task::Round(round)).await?;
-    }
-    Ok(!rounds.is_empty())
+    let rounds: Vec<_> = open.filter_map(next).map(Task::Round).collect();
+    let is_any = !rounds.is_empty();
+    propose_all(host, rounds).await.map(|()| is_any)
 }
 
 /// Drops a deleted global index here, once no shard serves its global rows. Before that, a router and a node that both
@@ -164,26 +170,31 @@ pub(crate) async fn steps(
     Ok(true)
 }
 
-/// Builds the indexes whose collections have no documents in this shard. Returns whether there was one.
+/// Builds those of the `defined` indexes whose collections have no documents in this shard. Returns whether there was one.
 ///
 /// This is an ordinary last step: writes that arrive meanwhile follow the definition in the log, and so maintain the index.
 ///
 /// # Errors
 /// When this replica no longer leads.
-pub(crate) async fn build_empty(host: &impl Host) -> Result<bool, Fault> {
-    let (work, mut built) = (host.machine().index_work(&host.map()), false);
-    let is_new =
-        |index: &Index| !index.built && !index.dropped && !index.is_counter() && index.cursor.is_empty();
-    let new: Vec<_> = work.unfinished.iter().filter(|index| is_new(index)).cloned().collect();
-    for index in new {
-        if is_paused(host, &index) || has_older_prepares(host, &index) {
-            continue;
-        }
-        let (step, documents) = scan(host, move |storage| next_backfill(&storage.space, &index, 1)).await?;
-        if documents.is_empty() {
-            propose_task(host, Task::Backfill(step)).await?;
-            built = true;
-        }
+pub(crate) async fn build_empty(host: &impl Host, defined: &[wire::IndexInfo]) -> Result<bool, Fault> {
+    let (indexes, mut built) = (host.machine().indexes.load_full(), false);
+    let is_due = |index: &&Arc<Index>| {
+        !index.built && index.cursor.is_empty() && !is_paused(host, index) && !has_older_prepares(host, index)
+    };
+    for defined in defined.chunks(TASKS_AT_ONCE_MAX) {
+        let own = defined.iter().filter_map(|info| indexes.get(info.collection, info.id));
+        let due: Vec<_> = own.filter(is_due).cloned().collect();
+        let steps = scan(host, move |storage| {
+            let mut steps = Vec::new();
+            for index in due {
+                let (step, documents) = next_backfill(&storage.space, &index, 1)?;
+                steps.extend(documents.is_empty().then_some(Task::Backfill(step)));
+            }
+            Ok(steps)
+        });
+        let steps = steps.await?;
+        built |= !steps.is_empty();
+        propose_all(host, steps).await?;
     }
     Ok(built)
 }

@@ -213,8 +213,7 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
         Some((_, Kind::Erase(erase))) if erase.elsewhere => Ok(None),
         Some((_, Kind::CloseIndex(id))) => {
             // A definition that is missing may not be applied here yet.
-            let is_closed =
-                host.machine().indexes.load().all().any(|index| index.info.id == *id && index.info.closed);
+            let is_closed = host.machine().indexes.load().by_id(*id).is_some_and(|index| index.info.closed);
             Ok(is_closed.then(|| in_state(State::Committed)))
         }
         _ => Err(Fault::new(FaultCode::Invalid, "expected a prepare, a resolve or an inquiry")),

@@ -8,11 +8,11 @@ mod query;
 mod references;
 mod rows;
 mod select;
+mod table;
 mod tally;
 mod tasks;
 mod total;
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use borough_proto::wire;
@@ -34,6 +34,7 @@ pub use tally::Tallies;
 pub use tasks::with_released_claims;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
+use self::table::Table;
 use crate::maintenance::closed::Closed;
 use crate::store::StoreError;
 use crate::{View, damaged, keys, load_all};
@@ -81,10 +82,12 @@ impl Index {
 /// All indexes of a shard, by collection and id, and the deleted definitions that it has closed.
 #[derive(Debug, Clone, Default)]
 pub struct Indexes {
-    by_collection: BTreeMap<(u32, u32), Arc<Index>>,
+    by_collection: Table<Arc<Index>>,
+    /// The collection of each index, by its id and 0.
+    owners: Table<u32>,
     closed: Closed,
     /// The collection of each enforced reference, by its target and its id.
-    by_target: BTreeMap<(u32, u32), u32>,
+    by_target: Table<u32>,
     revision: u64,
 }
 
@@ -110,15 +113,18 @@ impl Indexes {
 
     /// The indexes that writes to `collection` maintain.
     pub fn of(&self, collection: u32) -> impl Iterator<Item = &Arc<Index>> {
-        self.by_collection
-            .range((collection, 0)..=(collection, u32::MAX))
-            .map(|(_, index)| index)
-            .filter(|index| !index.dropped)
+        self.by_collection.of(collection).map(|(_, index)| index).filter(|index| !index.dropped)
     }
 
     /// The index with this id, if writes to `collection` maintain it.
     pub fn get(&self, collection: u32, id: u32) -> Option<&Arc<Index>> {
-        self.by_collection.get(&(collection, id)).filter(|index| !index.dropped)
+        self.by_collection.get(collection, id).filter(|index| !index.dropped)
+    }
+
+    /// The index with this id, even if it is dropped.
+    #[doc(hidden)]
+    pub fn by_id(&self, id: u32) -> Option<&Arc<Index>> {
+        self.by_collection.get(*self.owners.get(id, 0)?, id)
     }
 
     /// Whether the index covers all documents.
@@ -135,7 +141,7 @@ impl Indexes {
     /// The index with this id, if it is global and not closed.
     pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
         let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
-        self.all().map(Arc::as_ref).find(|index| index.info.id == id).filter(is_open)
+        self.by_id(id).map(Arc::as_ref).filter(is_open)
     }
 
     #[doc(hidden)]
@@ -168,17 +174,26 @@ impl Indexes {
     }
 
     fn remove(&mut self, info: &wire::IndexInfo) {
-        self.by_collection.remove(&(info.collection, info.id));
-        self.by_target.retain(|&(_, id), _| id != info.id);
-        self.revision = self.all().map(|index| index.info.revision).max().unwrap_or(0);
+        self.by_collection.remove(info.collection, info.id);
+        self.owners.remove(info.id, 0);
+        if let Some(reference) = info.reference {
+            self.by_target.remove(reference.target, info.id);
+        }
+        if info.revision > 0 && info.revision == self.revision {
+            let revision = self.all().map(|index| index.info.revision).max();
+            self.revision = revision.unwrap_or(0);
+        }
     }
 
     fn insert(&mut self, index: Index) {
         self.revision = self.revision.max(index.info.revision);
         if let Some(reference) = index.info.enforced() {
-            self.by_target.insert((reference.target, index.info.id), index.info.collection);
+            self.by_target.insert(reference.target, index.info.id, index.info.collection);
         }
-        self.by_collection.insert((index.info.collection, index.info.id), Arc::new(index));
+        if self.owners.get(index.info.id, 0).is_none() {
+            self.owners.insert(index.info.id, 0, index.info.collection);
+        }
+        self.by_collection.insert(index.info.collection, index.info.id, Arc::new(index));
     }
 }
 

@@ -50,6 +50,10 @@ pub const TOKEN_COLLECTIONS_MAX: usize = 64;
 pub const COLLECTION_NAME_BYTES_MAX: usize = 64;
 /// Most collections of a cluster.
 pub const COLLECTIONS_MAX: usize = 10_000;
+/// Most definitions in one change of the catalog.
+pub const DEFINITIONS_AT_ONCE_MAX: usize = 5000;
+/// Their size as they are sent, in bytes.
+pub const DEFINITIONS_BYTES_MAX: usize = 1 << 20;
 /// Longest time to live.
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Most shards of a cluster.

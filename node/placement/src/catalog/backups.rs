@@ -1,5 +1,7 @@
 //! Backup chains, their writers' leases, and unfinished restores in the catalog. Every change may be repeated.
 
+use std::collections::BTreeSet;
+
 use borough_proto::format::Feature;
 use borough_proto::wire::{self, backup_change::Action};
 
@@ -124,12 +126,13 @@ fn begin_restore(
         if remaining(earlier, &map.collections) == earlier.collections.len() {
             return Ok(());
         }
-        map.collections.retain(|info| !earlier.collections.contains(&info.id));
+        map.collections.retain(|info| earlier.collections.binary_search(&info.id).is_err());
     } else if map.restores.len() >= COUNT_MAX {
         return Err(format!("{COUNT_MAX} restores are unfinished; finish one or delete its collections"));
     }
-    let is_needed = |name: &str| begin.collections.iter().any(|wanted| wanted.name == name);
-    map.collections.retain(|info| !(begin.replaces.contains(&info.id) && is_needed(&info.name)));
+    let needed: BTreeSet<&str> = begin.collections.iter().map(|wanted| wanted.name.as_str()).collect();
+    let (is_needed, replaced) = (|name: &str| needed.contains(name), BTreeSet::from_iter(&begin.replaces));
+    map.collections.retain(|info| !(replaced.contains(&info.id) && is_needed(&info.name)));
     if let Some(taken) = map.collections.iter().find(|info| is_needed(&info.name)) {
         return Err(format!("collection {} already exists", taken.name));
     }
@@ -192,9 +195,10 @@ fn finish_restore(catalog: &mut wire::Catalog, id: u64, is_copy: bool, stamp_ms:
 /// Runs after every command. The map lists the chains, and a restore ends with its last collection.
 pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let Some(map) = catalog.map.as_mut() else { return };
+    let existing: BTreeSet<u32> = map.collections.iter().map(|info| info.id).collect();
     // Whatever ends a chain or deletes a collection also raises the epoch.
     map.chain_gaps.retain(|chain, gap| {
-        gap.collections.retain(|&id| map.collections.iter().any(|info| info.id == id));
+        gap.collections.retain(|id| existing.contains(id));
         catalog.chain_expires_ms.contains_key(chain)
     });
     let restores = map.restores.len();

@@ -10,7 +10,7 @@ pub fn set(catalog: &mut wire::Catalog, set: wire::SetChanges) -> wire::CatalogR
     if current == set.images.as_ref() {
         return wire::CatalogReply::default();
     }
-    if set.images.is_some() && !map.collections.iter().any(|info| info.id == set.collection) {
+    if set.images.is_some() && map.find_collection(set.collection).is_none() {
         return refuse("there is no such collection");
     }
     map.epoch += 1;

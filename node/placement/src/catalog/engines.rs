@@ -43,9 +43,9 @@ pub(crate) fn unconverted_nodes<'a>(
 
 /// Whether `operation` is an active conversion that some node has yet to finish.
 pub(super) fn has_unconverted_nodes(catalog: &wire::Catalog, operation: u64) -> bool {
-    let Some(active) = active_conversion(catalog) else { return false };
-    let Some(map) = &catalog.map else { return false };
-    active.operation.id == operation && unconverted_nodes(map, active.conversion).next().is_some()
+    let active = catalog.find_operation(operation).filter(|operation| is_active(operation));
+    let both = catalog.map.as_ref().zip(active.and_then(|active| active.conversion.as_ref()));
+    both.is_some_and(|(map, conversion)| unconverted_nodes(map, conversion).next().is_some())
 }
 
 /// Starts a conversion. A repeated request is answered with the operation that the first one started.

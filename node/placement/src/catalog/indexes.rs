@@ -1,6 +1,7 @@
 //! Indexes and references in the catalog, kept in step with the operations that build them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::take;
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::REFERENCE_INFIX;
@@ -10,6 +11,15 @@ use borough_proto::wire::{self, IndexState, OperationKind, OperationState, Token
 use super::{changed, operations, references, refuse};
 
 pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> wire::CatalogReply {
+    change_beside(catalog, change, 0)
+}
+
+/// `other_bytes` is the size of the conditions of the indexes that are out of the catalog.
+fn change_beside(
+    catalog: &mut wire::Catalog,
+    change: wire::IndexChange,
+    other_bytes: usize,
+) -> wire::CatalogReply {
     let Some(map) = catalog.map.as_mut() else { return refuse("the cluster is not initialised") };
     let wanted = change.index.unwrap_or_default();
     let is_named = |index: &wire::IndexInfo| index.is_named_like(&wanted);
@@ -42,12 +52,70 @@ pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> 
             index.name
         )),
         None => {
-            let has_room = rules::check_room(map, wanted.condition.len(), "where");
+            let bytes = if wanted.condition.is_empty() { 0 } else { wanted.condition.len() + other_bytes };
+            let has_room = rules::check_room(map, bytes, "where");
             let is_known = rules::check_format(&wanted.condition, map.format, "where");
             if let Err(invalid) = definition::validate(&wanted, map).and(has_room).and(is_known) {
                 return refuse(invalid.to_string());
             }
             add(catalog, wanted, change.stamp_ms)
+        }
+    }
+}
+
+/// Makes many changes, each of which reads only the indexes of its own collection. The other indexes and the operations
+/// are out of the catalog until [`Self::put_back`].
+#[derive(Default)]
+pub(super) struct ByCollection(Option<Aside>);
+
+struct Aside {
+    indexes: BTreeMap<u32, Vec<wire::IndexInfo>>,
+    /// The size of their conditions.
+    condition_bytes: usize,
+    operations: Vec<wire::Operation>,
+    next_operation: u64,
+}
+
+fn condition_bytes(indexes: &[wire::IndexInfo]) -> usize {
+    indexes.iter().map(|index| index.condition.len()).sum()
+}
+
+impl ByCollection {
+    /// Has the effect of [`change`].
+    pub fn change(&mut self, catalog: &mut wire::Catalog, wanted: wire::IndexChange) -> wire::CatalogReply {
+        // Whether a rebuild is due depends on all indexes.
+        let collection =
+            wanted.index.as_ref().filter(|index| index.replaces == 0).map(|index| index.collection);
+        let (Some(collection), Some(map)) = (collection, catalog.map.as_mut()) else {
+            self.put_back(catalog);
+            return change(catalog, wanted);
+        };
+        let aside = self.0.get_or_insert_with(|| {
+            let (condition_bytes, mut indexes) =
+                (condition_bytes(&map.indexes), BTreeMap::<_, Vec<_>>::new());
+            for index in take(&mut map.indexes) {
+                indexes.entry(index.collection).or_default().push(index);
+            }
+            let (operations, next_operation) = (take(&mut catalog.operations), catalog.next_operation);
+            Aside { indexes, condition_bytes, operations, next_operation }
+        });
+        map.indexes = aside.indexes.remove(&collection).unwrap_or_default();
+        aside.condition_bytes -= condition_bytes(&map.indexes);
+        let reply = change_beside(catalog, wanted, aside.condition_bytes);
+        let own = catalog.map.as_mut().map(|map| take(&mut map.indexes)).unwrap_or_default();
+        aside.condition_bytes += condition_bytes(&own);
+        aside.indexes.insert(collection, own);
+        aside.operations.append(&mut catalog.operations);
+        reply
+    }
+
+    pub fn put_back(&mut self, catalog: &mut wire::Catalog) {
+        let Some((aside, map)) = self.0.take().zip(catalog.map.as_mut()) else { return };
+        map.indexes = aside.indexes.into_values().flatten().collect();
+        map.indexes.sort_by_key(|index| index.id);
+        catalog.operations = aside.operations;
+        if catalog.next_operation != aside.next_operation {
+            operations::forget_oldest(catalog);
         }
     }
 }
@@ -114,7 +182,7 @@ pub(super) fn add(
 /// `COLLECTION/INDEX`, or `COLLECTION/references/REFERENCE`.
 #[doc(hidden)]
 pub fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
-    let collection = map.collections.iter().find(|info| info.id == index.collection)?;
+    let collection = map.find_collection(index.collection)?;
     let infix = if index.reference.is_some() { REFERENCE_INFIX } else { "/" };
     Some(format!("{}{infix}{}", collection.name, index.name))
 }
@@ -122,22 +190,24 @@ pub fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
 /// A change that is late or repeated does nothing.
 pub(super) fn next_round(catalog: &mut wire::Catalog, next: &wire::IndexRound) -> wire::CatalogReply {
     let is_due = |index: &&mut wire::IndexInfo| {
-        index.id == next.index
-            && index.state() != IndexState::Ready
-            && next.round.checked_sub(1) == Some(index.round)
+        index.state() != IndexState::Ready && next.round.checked_sub(1) == Some(index.round)
     };
     let Some(map) = catalog.map.as_mut().filter(|map| map.has(Feature::BuildRounds)) else {
         return wire::CatalogReply::default();
     };
-    let Some(index) = map.indexes.iter_mut().find(is_due) else { return wire::CatalogReply::default() };
+    let Some(index) = map.find_index_mut(next.index).filter(is_due) else {
+        return wire::CatalogReply::default();
+    };
     index.round = next.round;
     map.epoch += 1;
     changed()
 }
 
 /// Whether `end` rests on reports from a round that its build has left, so that shards may have accepted misfits since.
-pub(super) fn is_outdated(map: &wire::ClusterMap, end: &wire::EndOperation) -> bool {
-    map.indexes.iter().any(|index| index.operation == end.operation && index.round != end.round)
+pub(super) fn is_outdated(catalog: &wire::Catalog, end: &wire::EndOperation) -> bool {
+    let index =
+        catalog.find_operation(end.operation).and_then(|build| catalog.map.as_ref()?.find_index(build.index));
+    index.is_some_and(|index| index.operation == end.operation && index.round != end.round)
 }
 
 /// Runs after every command. An index follows its collection and its operation; a build ends with its index.
@@ -145,9 +215,10 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let wire::Catalog { map: Some(map), operations, .. } = catalog else { return };
     let mut touched = false;
     let collections: BTreeSet<u32> = map.collections.iter().map(|info| info.id).collect();
+    let builds: BTreeMap<_, _> =
+        operations.iter().map(|operation| (operation.id, operation.state())).collect();
     map.indexes.retain_mut(|index| {
-        let build = operations.iter().find(|operation| operation.id == index.operation);
-        let state = match build.map(wire::Operation::state) {
+        let state = match builds.get(&index.operation).copied() {
             _ if !collections.contains(&index.collection) => None,
             Some(OperationState::Running) => Some(IndexState::Building),
             Some(OperationState::Paused) => Some(IndexState::Paused),
@@ -160,12 +231,13 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     });
     if touched {
         let ready = map.indexes.iter().filter(|index| index.replaces != 0 && !index.is_hidden());
-        let replaced: Vec<_> = ready.map(|index| index.replaces).collect();
+        let replaced: BTreeSet<_> = ready.map(|index| index.replaces).collect();
         map.indexes.retain(|index| !replaced.contains(&index.id));
     }
     map.epoch += u64::from(touched);
+    let indexes: BTreeSet<u32> = map.indexes.iter().map(|index| index.id).collect();
     for build in operations.iter_mut().filter(|operation| is_open_build(operation)) {
-        if !map.indexes.iter().any(|index| index.id == build.index) {
+        if !indexes.contains(&build.index) {
             build.set_state(OperationState::Cancelling);
         }
     }

@@ -39,10 +39,6 @@ pub fn holds_replicas(map: &wire::ClusterMap, node: u64) -> bool {
     groups.flat_map(|group| &group.replicas).any(|replica| replica.node == node)
 }
 
-fn operation_mut(catalog: &mut wire::Catalog, id: u64) -> Option<&mut wire::Operation> {
-    catalog.operations.iter_mut().find(|operation| operation.id == id)
-}
-
 fn node_mut(map: &mut wire::ClusterMap, id: u64) -> Option<&mut wire::NodeInfo> {
     map.nodes.iter_mut().find(|node| node.id == id && node.state() != NodeState::Removed)
 }
@@ -110,6 +106,11 @@ pub(super) fn add(catalog: &mut wire::Catalog, operation: wire::Operation) -> wi
     let id = catalog.next_operation.max(1);
     catalog.next_operation = id + 1;
     catalog.operations.push(wire::Operation { id, state: OperationState::Running.into(), ..operation });
+    forget_oldest(catalog);
+    wire::CatalogReply { operation: id, ..changed() }
+}
+
+pub(super) fn forget_oldest(catalog: &mut wire::Catalog) {
     // Many splits can come and go during one long operation, which must not be forgotten as soon as it ends.
     let by_end = catalog.map.as_ref().is_some_and(|map| map.has(Feature::ConcurrentSplits));
     let ended = catalog.operations.iter().filter(|operation| !is_open(operation) && !awaits_retry(operation));
@@ -121,9 +122,9 @@ pub(super) fn add(catalog: &mut wire::Catalog, operation: wire::Operation) -> wi
         all.truncate(all.len().saturating_sub(ENDED_MAX));
         all
     };
-    let forgotten = [oldest(setbacks), oldest(others)].concat();
-    catalog.operations.retain(|operation| !forgotten.iter().any(|&(_, id)| id == operation.id));
-    wire::CatalogReply { operation: id, ..changed() }
+    let forgotten: BTreeSet<u64> =
+        oldest(setbacks).into_iter().chain(oldest(others)).map(|(_, id)| id).collect();
+    catalog.operations.retain(|operation| !forgotten.contains(&operation.id));
 }
 
 pub(super) fn begin_move(catalog: &mut wire::Catalog, begin: &wire::BeginMove) -> wire::CatalogReply {
@@ -186,7 +187,7 @@ pub(super) fn undo_move(catalog: &mut wire::Catalog, undo: &wire::UndoMove) -> w
     if undo.undone {
         return record_membership(catalog, undo.operation, undo.r#move, undo.epoch, MoveStep::Undoing);
     }
-    let Some(operation) = operation_mut(catalog, undo.operation) else {
+    let Some(operation) = catalog.find_operation_mut(undo.operation) else {
         return wire::CatalogReply::default();
     };
     let position = usize::try_from(undo.r#move).unwrap_or(usize::MAX);
@@ -240,7 +241,7 @@ fn record_membership(
 
 pub(super) fn control(catalog: &mut wire::Catalog, control: &wire::ControlOperation) -> wire::CatalogReply {
     use wire::Control::{Cancel, Pause, Resume, Unspecified};
-    let Some(operation) = operation_mut(catalog, control.operation) else {
+    let Some(operation) = catalog.find_operation_mut(control.operation) else {
         return refuse(format!("there is no operation {}", control.operation));
     };
     let id = operation.id;
@@ -344,10 +345,12 @@ pub(super) fn remove_node(catalog: &mut wire::Catalog, node: u64) -> wire::Catal
 
 pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire::CatalogReply {
     let resharding = catalog.map.as_ref().is_some_and(|map| map.reshard_holding_builds().is_some());
-    let is_outdated = catalog.map.as_ref().is_some_and(|map| super::indexes::is_outdated(map, end));
+    let is_outdated = super::indexes::is_outdated(catalog, end);
     // A node may have joined since the end was proposed.
     let is_converting = super::engines::has_unconverted_nodes(catalog, end.operation);
-    let Some(operation) = operation_mut(catalog, end.operation) else { return wire::CatalogReply::default() };
+    let Some(operation) = catalog.find_operation_mut(end.operation) else {
+        return wire::CatalogReply::default();
+    };
     let is_purging = super::purges::is_unfinished(operation);
     if is_outdated || is_converting || is_purging || operation.moves.iter().any(is_unfinished) {
         return wire::CatalogReply::default();
@@ -383,7 +386,7 @@ pub(super) fn end(catalog: &mut wire::Catalog, end: &wire::EndOperation) -> wire
         // Moved deadlines leave no change records, so a restore of an incremental backup would bring back the wrong ones.
         catalog.chain_expires_ms.clear();
     }
-    if let Some(operation) = operation_mut(catalog, id) {
+    if let Some(operation) = catalog.find_operation_mut(id) {
         operation.state = state.into();
         operation.ended_ms = end.stamp_ms;
         operation.bytes = operation.bytes.max(end.bytes);

@@ -1,5 +1,7 @@
 //! Keeps references valid while they change, or their targets are deleted or restored. `indexes` creates and deletes them.
 
+use std::collections::BTreeSet;
+
 use borough_proto::format::Feature;
 use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo, IndexState};
@@ -45,7 +47,8 @@ fn target_of(info: &IndexInfo) -> Option<u32> {
 
 /// The references of `old` whose targets a restore has replaced in `new`, with the new targets.
 pub(super) fn retargeted(old: &wire::ClusterMap, new: &wire::ClusterMap) -> Result<Vec<IndexInfo>, String> {
-    let exists = |id: u32| new.collections.iter().any(|info| info.id == id);
+    let existing: BTreeSet<u32> = new.collections.iter().map(|info| info.id).collect();
+    let exists = |id: u32| existing.contains(&id);
     let mut all = Vec::new();
     for info in old.indexes.iter().filter(|info| exists(info.collection)) {
         let Some(reference) = info.reference.filter(|reference| !exists(reference.target)) else { continue };

@@ -4,7 +4,7 @@
 
 mod previous;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use borough_proto::format::Feature;
@@ -113,12 +113,18 @@ fn define(
     let mut queues: BTreeMap<u64, u64> =
         take(&mut standby.subscriptions).into_iter().zip(take(&mut restore.subscriptions)).collect();
     let id_in_backup = |wanted: &wire::RestoredSubscription| wanted.info.as_ref().map_or(0, |info| info.id);
-    ids.retain(|old, _| begin.collections.iter().any(|wanted| wanted.id == *old));
+    let in_backup: BTreeSet<u32> = begin.collections.iter().map(|wanted| wanted.id).collect();
+    ids.retain(|old, _| in_backup.contains(old));
     queues.retain(|old, _| begin.subscriptions.iter().any(|wanted| id_in_backup(wanted) == *old));
-    let kept: Vec<_> = begin.indexes.iter().filter_map(|index| localize(index.clone(), &ids)).collect();
-    let is_wanted = |index: &IndexInfo| kept.iter().any(|wanted| is_same_and_ready(index, wanted));
+    let mut kept: BTreeMap<u32, Vec<IndexInfo>> = ids.values().map(|&id| (id, Vec::new())).collect();
+    for index in begin.indexes.iter().filter_map(|index| localize(index.clone(), &ids)) {
+        kept.entry(index.collection).or_default().push(index);
+    }
+    let is_wanted = |index: &IndexInfo| {
+        kept.get(&index.collection).into_iter().flatten().any(|wanted| is_same_and_ready(index, wanted))
+    };
     let map = map_of(catalog)?;
-    map.collections.retain(|info| ids.values().any(|&id| id == info.id));
+    map.collections.retain(|info| kept.contains_key(&info.id));
     map.subscriptions.retain(|info| queues.values().any(|&id| id == info.id));
     map.indexes.retain(is_wanted);
     map.epoch += 1;
@@ -192,16 +198,18 @@ fn create_indexes(
     stamp_ms: u64,
     due: impl Fn(&IndexInfo) -> bool,
 ) -> Refusable {
-    for index in standby.indexes.iter().filter(|index| due(index)) {
+    let mut aside = indexes::ByCollection::default();
+    let created = standby.indexes.iter().filter(|index| due(index)).try_for_each(|index| {
         let mut index = index.clone();
         if standby.phase() != Phase::Installing {
             // The cluster is being promoted, and may serve before the check ends.
             super::references::keep_enforced(map_of(catalog)?, &mut index);
         }
         let change = wire::IndexChange { index: Some(index), delete: false, stamp_ms };
-        accepted(indexes::change(catalog, change))?;
-    }
-    Ok(())
+        accepted(aside.change(catalog, change)).map(drop)
+    });
+    aside.put_back(catalog);
+    created
 }
 
 pub(super) fn advance(catalog: &mut wire::Catalog, to: &wire::AdvanceStandby, stamp_ms: u64) -> Refusable {

@@ -1,5 +1,7 @@
 //! Subscriptions in the catalog, and what they require of their collections.
 
+use std::collections::BTreeSet;
+
 use borough_proto::limits::{COLLECTION_SUBSCRIPTIONS_MAX, SUBSCRIPTIONS_MAX};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::subscription_change::Action;
@@ -171,7 +173,8 @@ pub(super) fn reconcile(catalog: &mut wire::Catalog) {
     let Some(wire::ClusterMap { subscriptions, collections, restores, epoch, .. }) = &mut catalog.map else {
         return;
     };
-    let exists = |id: u32| collections.iter().any(|info| info.id == id);
+    let existing: BTreeSet<u32> = collections.iter().map(|info| info.id).collect();
+    let exists = |id: u32| existing.contains(&id);
     subscriptions.retain(|info| exists(info.collection));
     for info in subscriptions.iter_mut().filter(|info| info.dead_letters != 0 && !exists(info.dead_letters)) {
         (info.dead_letters, info.max_attempts, info.revision) = (0, 0, *epoch);

@@ -49,8 +49,9 @@ impl Before {
             }
         }
         let indexes: BTreeSet<_> = map.indexes.iter().map(|index| index.id).collect();
+        let served: BTreeMap<_, _> = self.collections.iter().map(|info| (info.id, info)).collect();
         for old in self.with_claims.iter().filter(|old| !indexes.contains(&old.id)) {
-            let owner = self.collections.iter().find(|info| info.id == old.collection);
+            let owner = served.get(&old.collection);
             changes.extend(owner.map(|info| (unconfirmed::index(&info.name, &old.name), old.id)));
         }
         for new in map.indexes.iter().filter(|index| index.revision > self.epoch) {
@@ -105,13 +106,16 @@ pub fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::CatalogR
         }
         Change::Backup(wire::BackupChange { action: Some(Action::FinishRestore(id)), .. }) => {
             let restore = map.restores.iter().find(|restore| restore.id == *id)?;
-            map.collections.iter().filter(|info| restore.collections.contains(&info.id)).collect()
+            map.collections
+                .iter()
+                .filter(|info| restore.collections.binary_search(&info.id).is_ok())
+                .collect()
         }
         _ => return None,
     };
-    let is_closing = |subject: &String| {
-        map.unconfirmed.iter().any(|change| change.deleted != 0 && change.subject == *subject)
-    };
+    let deleted = map.unconfirmed.iter().filter(|change| change.deleted != 0);
+    let closing: BTreeSet<&String> = deleted.map(|change| &change.subject).collect();
+    let is_closing = |subject: &String| closing.contains(subject);
     let subject = opened.into_iter().map(|info| unconfirmed::collection(&info.name)).find(is_closing)?;
     Some(too_early(unconfirmed::still_closing(&subject)))
 }

@@ -134,6 +134,9 @@ pub fn progress<V: View + ?Sized>(
         round: index.info.round.saturating_sub(index.info.awaits_prepares.into()),
         ..Default::default()
     };
+    if index.violations == 0 {
+        return Ok(progress);
+    }
     for (key, duplicate) in violations(view, index.info.id, &[], EXAMPLES_MAX)? {
         let Some((id, sort)) = keys::parse_document_key(&key) else { continue };
         let list = if duplicate { &mut progress.duplicates } else { &mut progress.bad_values };
@@ -144,8 +147,7 @@ pub fn progress<V: View + ?Sized>(
 
 impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn index_task(&mut self, task: &Task) -> Result<(), StoreError> {
-        let find =
-            |id| self.shard.indexes.all().find(|index| index.info.id == id).map(|index| Index::clone(index));
+        let find = |id| self.shard.indexes.by_id(id).map(|index| Index::clone(index));
         match task {
             Task::Define(info) => {
                 match find(info.id) {

@@ -3,7 +3,7 @@
 //! Immutable once built; a new version replaces it as a whole. Epochs only grow (I6): an update
 //! that does not fit what is held is refused, and the holder asks for the whole map again.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use crate::format::Feature;
@@ -11,6 +11,7 @@ use crate::id::{CollectionId, NodeId, ShardId};
 use crate::key::hash_id;
 use crate::wire;
 
+mod catalog;
 mod resharding;
 mod rules;
 
@@ -25,6 +26,8 @@ pub struct ClusterMap {
     nodes: BTreeMap<NodeId, usize>,
     collections: HashMap<String, Arc<wire::CollectionInfo>>,
     collection_ids: HashMap<CollectionId, Arc<wire::CollectionInfo>>,
+    /// The ids of indexes and references, after their collection's.
+    owned: BTreeSet<(u32, u32)>,
     /// The ids of references, by their target.
     referrers: BTreeMap<u32, Vec<u32>>,
     /// The ids of the references that have a revision.
@@ -73,7 +76,8 @@ impl TryFrom<wire::ClusterMap> for ClusterMap {
             }
         }
         let revised = wire.indexes.iter().filter(|info| info.revision > 0).map(|info| info.id).collect();
-        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids, referrers, revised })
+        let owned = wire.indexes.iter().map(|info| (info.collection, info.id)).collect();
+        Ok(Self { wire, shards, newest_shard, nodes, collections, collection_ids, owned, referrers, revised })
     }
 }
 
@@ -153,17 +157,21 @@ impl ClusterMap {
         self.index(id).or_else(|| self.wire.indexes.iter().find(|index| index.first_id() == id))
     }
 
+    /// The indexes and references of a collection, oldest first, with those that rebuild another.
+    #[doc(hidden)]
+    pub fn definitions_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
+        self.owned.range((collection, 0)..=(collection, u32::MAX)).filter_map(|&(_, id)| self.index(id))
+    }
+
     /// The indexes of a collection, oldest first.
     pub fn indexes_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
-        let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
-        own.filter(|index| index.reference.is_none() && !index.is_hidden())
+        self.definitions_of(collection).filter(|index| index.reference.is_none() && !index.is_hidden())
     }
 
     /// The references that a collection declares, oldest first.
     #[doc(hidden)]
     pub fn references_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
-        let own = self.wire.indexes.iter().filter(move |index| index.collection == collection);
-        own.filter(|index| index.reference.is_some())
+        self.definitions_of(collection).filter(|index| index.reference.is_some())
     }
 
     /// The references that have a collection as their target, oldest first.
@@ -343,15 +351,11 @@ impl ClusterMap {
         wire.unconfirmed = update.unconfirmed;
         wire.security = update.security.or(wire.security);
         wire.changes = update.changes.or(wire.changes);
-        wire.nodes.retain(|node| !update.removed_nodes.contains(&node.id));
-        replace(&mut wire.nodes, update.nodes, |node| node.id);
-        replace(&mut wire.shards, update.shards, |shard| u64::from(shard.id));
-        wire.collections.retain(|info| !update.removed_collections.contains(&info.id));
-        replace(&mut wire.collections, update.collections, |info| u64::from(info.id));
-        wire.subscriptions.retain(|info| !update.removed_subscriptions.contains(&info.id));
-        replace(&mut wire.subscriptions, update.subscriptions, |info| info.id);
-        wire.indexes.retain(|index| !update.removed_indexes.contains(&index.id));
-        replace(&mut wire.indexes, update.indexes, |index| u64::from(index.id));
+        replace(&mut wire.nodes, update.removed_nodes, update.nodes, |node| node.id);
+        replace(&mut wire.shards, Vec::new(), update.shards, |shard| shard.id);
+        replace(&mut wire.collections, update.removed_collections, update.collections, |info| info.id);
+        replace(&mut wire.subscriptions, update.removed_subscriptions, update.subscriptions, |info| info.id);
+        replace(&mut wire.indexes, update.removed_indexes, update.indexes, |index| index.id);
         wire.format = update.format;
         wire.meta = update.meta;
         wire.next_collection = update.next_collection;
@@ -359,14 +363,12 @@ impl ClusterMap {
     }
 }
 
-/// Puts `new` items over those with the same id and adds the rest.
-fn replace<T>(items: &mut Vec<T>, new: Vec<T>, id: impl Fn(&T) -> u64) {
-    for item in new {
-        match items.iter_mut().find(|old| id(old) == id(&item)) {
-            Some(old) => *old = item,
-            None => items.push(item),
-        }
-    }
+/// Drops the `removed` items, puts `new` ones over those with the same id, and adds the rest.
+fn replace<T, K: Ord>(items: &mut Vec<T>, removed: Vec<K>, new: Vec<T>, id: impl Fn(&T) -> K) {
+    let new: BTreeMap<K, T> = new.into_iter().map(|item| (id(&item), item)).collect();
+    let removed = BTreeSet::from_iter(removed);
+    items.retain(|item| !removed.contains(&id(item)) && !new.contains_key(&id(item)));
+    items.extend(new.into_values());
     items.sort_by_key(id);
 }
 

@@ -10,7 +10,8 @@ pub const NO_COPY: &str = "this cluster is a standby, so a copy of it would hold
 impl wire::Restore {
     /// Whether this restore keeps the collection from serving.
     pub fn closes(&self, collection: u32) -> bool {
-        self.collections.contains(&collection)
+        // Ids are given out in ascending order.
+        self.collections.binary_search(&collection).is_ok()
             || self.previous.as_ref().is_some_and(|previous| previous.collections.contains(&collection))
     }
 }

@@ -103,7 +103,7 @@ pub fn validate(index: &wire::IndexInfo, map: &wire::ClusterMap) -> Result<(), I
     validate_name(&index.name, "index")?;
     validate_words(index)?;
     validate_fields(&index.fields)?;
-    let Some(collection) = map.collections.iter().find(|info| info.id == index.collection) else {
+    let Some(collection) = map.find_collection(index.collection) else {
         return Err(Invalid::new("collection", "does not exist"));
     };
     let siblings =

@@ -425,8 +425,7 @@ fn an_index_becomes_ready_during_a_split() {
             wire::IndexProgress { index: map.indexes[0].id, built: true, round, ..Default::default() };
         report.replicas[0].indexes = vec![progress];
         observed.report(report);
-        let ends = crate::builds::ended(&cluster.0, &map, &observed).into_iter().map(Change::EndOperation);
-        for change in ends.chain(crate::builds::rounds(&cluster.0, &map, &observed)) {
+        for change in crate::builds::changes(&cluster.0, &map, &observed) {
             cluster.apply(change);
         }
     }

@@ -62,8 +62,7 @@ impl Indexes {
     }
 
     pub(super) fn references_to(&self, target: u32) -> impl Iterator<Item = &Arc<Index>> {
-        let all = self.by_target.range((target, 0)..=(target, u32::MAX));
-        all.filter_map(move |(&(_, id), &collection)| self.reference(collection, id))
+        self.by_target.of(target).filter_map(move |(id, &collection)| self.reference(collection, id))
     }
 
     /// The references to `target` that accept no new orphan.

@@ -97,6 +97,8 @@ pub enum Feature {
     NullRows,
     /// So has a new index of a whole collection, unless it is partial.
     CollectionNullRows,
+    /// One change of the catalog can have many definitions, or advance many builds.
+    CatalogBatches,
 
     // Changes and subscriptions
     /// Change records, and the holds that keep them.
@@ -304,6 +306,7 @@ impl Feature {
             | Self::RestoredEvents
             | Self::SharedReferrers
             | Self::RuleChanges
+            | Self::CatalogBatches
             | Self::CollectionNullRows => V8,
         }
     }
@@ -415,6 +418,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "forgetting the idempotency keys of writes that a restore undoes",
             "restores that know which collection an erasure was limited to",
             "changing rules through several routers at once",
+            "applying and restoring thousands of definitions quickly",
             "refusing every write that gives a delayed job an unreadable time",
             "restoring in place without running jobs again",
         ],

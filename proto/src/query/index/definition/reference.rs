@@ -104,12 +104,8 @@ impl IndexInfo {
     }
 }
 
-fn collection(map: &wire::ClusterMap, id: u32) -> Option<&CollectionInfo> {
-    map.collections.iter().find(|info| info.id == id)
-}
-
 fn name_of(map: &wire::ClusterMap, id: u32) -> &str {
-    collection(map, id).map_or("", |info| info.name.as_str())
+    map.find_collection(id).map_or("", |info| info.name.as_str())
 }
 
 /// Checks that the reference `info` may be added to `map`. An existing one of the same name is not compared.
@@ -130,8 +126,8 @@ pub fn check_reference(map: &wire::ClusterMap, info: &IndexInfo) -> Result<(), I
     }
     path::validate(field, "field")?;
     let source =
-        collection(map, info.collection).ok_or_else(|| Invalid::new("collection", "does not exist"))?;
-    let target = collection(map, reference.target).ok_or_else(|| Invalid::new("to", "does not exist"))?;
+        map.find_collection(info.collection).ok_or_else(|| Invalid::new("collection", "does not exist"))?;
+    let target = map.find_collection(reference.target).ok_or_else(|| Invalid::new("to", "does not exist"))?;
     if reference.is_target_sorted != target.sort_key {
         let (is, was) = if target.sort_key { ("sorted", "unsorted") } else { ("unsorted", "sorted") };
         let detail = format!(

@@ -7,7 +7,8 @@ use futures::future::join_all;
 
 use super::{BackupClient, BackupError};
 use crate::NodeId;
-use crate::wire::{self, backup_change::Action, backup_request::Call};
+use crate::format::Feature;
+use crate::wire::{self, backup_change::Action, backup_request::Call, catalog_command::Change};
 
 /// How long the end of a restore waits for a node to hear of it.
 const ANNOUNCE_MAX: Duration = Duration::from_secs(2);
@@ -170,6 +171,49 @@ impl BackupClient {
     /// [`BackupError`].
     pub async fn create_index(&self, index: wire::IndexInfo) -> Result<(), BackupError> {
         self.change_catalog(Call::CreateIndex(index)).await.map(drop)
+    }
+
+    /// [`Self::set_changes`] for each of `feeds`, and [`Self::create_index`] for each of `indexes`, in few changes of the
+    /// catalog if the data format allows that.
+    ///
+    /// # Errors
+    /// [`BackupError::Refused`] names the first index or reference that the catalog refuses.
+    pub async fn define(
+        &self,
+        feeds: &[(u32, wire::Images)],
+        indexes: &[wire::IndexInfo],
+    ) -> Result<(), BackupError> {
+        let (map, mut done) = (self.map().await?, 0);
+        if map.has(Feature::CatalogBatches) {
+            let set = |&(collection, images): &(u32, wire::Images)| {
+                Change::SetChanges(wire::SetChanges { collection, images: Some(images.into()) })
+            };
+            let create = |index: &wire::IndexInfo| {
+                Change::Index(wire::IndexChange { index: Some(index.clone()), ..Default::default() })
+            };
+            let batches = wire::CatalogBatch::all_of(feeds.iter().map(set).chain(indexes.iter().map(create)));
+            for batch in batches {
+                let reply = self.call(None, Call::Definitions(batch)).await?.catalog.unwrap_or_default();
+                self.map_at(reply.epoch).await?;
+                done += reply.accepted as usize;
+                if !reply.refused.is_empty() {
+                    break;
+                }
+            }
+        }
+        // After a refusal, the first of these meets it again.
+        for &(collection, images) in feeds.iter().skip(done) {
+            self.set_changes(collection, images).await?;
+        }
+        for index in indexes.iter().skip(done.saturating_sub(feeds.len())) {
+            self.create_index(index.clone()).await.map_err(|error| match error {
+                BackupError::Refused(why) => {
+                    BackupError::Refused(format!("cannot create {}: {why}", index.label(map.wire())))
+                }
+                other => other,
+            })?;
+        }
+        Ok(())
     }
 
     /// Turns a collection's change feed on.
