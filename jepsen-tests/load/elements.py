@@ -115,8 +115,10 @@ class Elements:
         """Checks that each long list or map is refused. Returns the request with the most elements."""
         cluster, first, requests = self.table.cluster, ordinary.requests()[0], []
         headers = {"Authorization": f"Bearer {first.token}", "Borough-Timeout-Ms": "60000"}
+        size = body_bytes_max(name)
         for container in containers:
-            count, body = container.filled(self.most(body_bytes_max(name)))
+            # The definitions that fit into a smaller body would be within their limit.
+            count, body = container.filled(size if container.member == "definitions" else self.most(size))
             response = call(cluster.machines[0].url + first.target, first.method, body, headers, cluster.opener)
             # Only that write of a batch fails.
             problem = response.json()

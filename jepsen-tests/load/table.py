@@ -395,6 +395,9 @@ class Table:
         def create_collection() -> None:
             admin("PUT", collection, rules)
 
+        spare = {"putIndex": {"collection": collection.rpartition("/")[2], "name": "spare", "definition": index}}
+        spares = [spare] * self.most(min(5000, MIB // len(encode({"definitions": [spare]}))))
+
         def create_index() -> None:
             admin("PUT", f"{collection}/indexes/spare", index)
 
@@ -417,6 +420,10 @@ class Table:
             "PATCH /admin/v1/collections/{name}": route(operator("PATCH", collection, rules), before=create_collection),
             "PUT /admin/v1/collections/{name}/indexes/{index}": route(
                 operator("PUT", f"{collection}/indexes/spare", padded(index)), before=create_collection
+            ),
+            "POST /admin/v1/definitions:batchChange": route(
+                operator("POST", "/admin/v1/definitions:batchChange", padded({"definitions": spares})),
+                before=create_collection,
             ),
             "GET /admin/v1/collections/{name}/indexes": route(
                 operator("GET", f"{collection}/indexes"), before=create_both

@@ -189,6 +189,7 @@ table! { |method|
     Target::Index { .. } => "/admin/v1/collections/{name}/indexes/{index}", admin(ByHandler).or(&[Schema]);
     Target::References { .. } => "/admin/v1/collections/{name}/references", admin(Get).or(&[Schema]);
     Target::Reference { .. } => "/admin/v1/collections/{name}/references/{reference}", admin(ByHandler).or(&[Schema]);
+    Target::Definitions => "/admin/v1/definitions:batchChange", admin(Post).or(&[Schema]);
     Target::Subscriptions => "/admin/v1/subscriptions", admin(Get).or(&[Monitor, Schema]);
     Target::Subscription { .. } if reads(method) => "/admin/v1/subscriptions/{name}",
         admin(ByHandler).or(&[Monitor, Schema]);

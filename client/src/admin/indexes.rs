@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use borough_proto::error::Outcome;
 use borough_proto::format::Feature;
-use borough_proto::http_api::{Folding, Index, IndexDefinition, IndexList};
+use borough_proto::http_api::{
+    DefinitionBatch, DefinitionResults, Folding, Index, IndexDefinition, IndexList,
+};
 use http::Method;
 
 use crate::admin::violations::{Build, Definition};
@@ -55,6 +57,18 @@ impl Admin {
             definition.folding = None;
         }
         let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, &definition)?);
+        self.typed(operation, out, Outcome::Applied).await
+    }
+
+    /// Makes the first changes of `batch`, at least one, in one change of the catalog. It needs data format 8.
+    ///
+    /// # Errors
+    /// The refusal of the first change, or when the request fails or times out.
+    #[doc(hidden)]
+    pub async fn change_definitions(&self, batch: &DefinitionBatch) -> Result<DefinitionResults> {
+        let operation = "change definitions".to_owned();
+        let out = Outgoing::write(Method::POST, "/admin/v1/definitions:batchChange".to_owned()).repeatable();
+        let out = out.json(encode(&operation, batch)?);
         self.typed(operation, out, Outcome::Applied).await
     }
 

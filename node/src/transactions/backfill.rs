@@ -44,10 +44,9 @@ pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     missing.extend(counted.into_iter().map(Index::counter).filter(|info| indexes.lacks(info)));
     // Writes wait for revisions, so those must not queue behind a definition that a full disk refuses.
     let (revised, others): (Vec<_>, Vec<_>) = missing.into_iter().partition(|info| info.revision > 0);
-    for info in revised {
-        propose_task(host, Task::Define(info)).await?;
+    for infos in [revised, others] {
+        propose_all(host, infos.into_iter().map(Task::Define).collect()).await?;
     }
-    propose_all(host, others.into_iter().map(Task::Define).collect()).await?;
     drop_unused(host).await
 }
 

@@ -1,6 +1,7 @@
 //! The control plane: the status document and collections.
 
 pub mod confirm;
+pub mod definitions;
 pub mod diagnostics;
 pub mod health;
 pub mod indexes;
@@ -22,7 +23,7 @@ use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, val
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
 use borough_proto::positions::HashRange;
 use borough_proto::problem::ProblemKind;
-use borough_proto::{unconfirmed, wire};
+use borough_proto::{ClusterMap, unconfirmed, wire};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 
@@ -128,13 +129,18 @@ fn rules_of(options: &CollectionPatch) -> Option<wire::Rules> {
     options.rules.clone().map(|rules| rules.unwrap_or_default().into())
 }
 
-async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+fn check_name(name: &str) -> Result<(), Refusal> {
     if !valid_collection_name(name) {
         let detail = format!(
             "{name:?} is not a valid collection name: use [a-z][a-z0-9_-]*, at most {COLLECTION_NAME_BYTES_MAX} bytes, not \"partitions\""
         );
         return Err(Refusal::new(ProblemType::BadId, detail).field("name").limit(COLLECTION_NAME_BYTES_MAX));
     }
+    Ok(())
+}
+
+async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
+    check_name(name)?;
     let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
     let options: CollectionPatch =
         if body.is_empty() { CollectionPatch::default() } else { call.parse(&body).await? };
@@ -163,16 +169,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     let mut options: CollectionPatch =
         call.parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?).await?;
-    if options.rule_changes.len() > RULE_CHANGES_MAX {
-        let detail = format!("a request can change at most {RULE_CHANGES_MAX} rules");
-        return Err(Refusal::new(ProblemType::BadRequest, detail)
-            .field("ruleChanges")
-            .limit(RULE_CHANGES_MAX));
-    }
-    if options.rules.is_some() && !options.rule_changes.is_empty() {
-        let detail = "send either rules or ruleChanges";
-        return Err(Refusal::new(ProblemType::BadRequest, detail).field("ruleChanges"));
-    }
+    check_rule_changes(&options)?;
     let conditions = Conditions::read(&call.head.headers)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     // At older formats the catalog cannot merge options or rules, so this router does, one request at a time.
@@ -183,7 +180,32 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
         options.resolve_rules(current.rules_by_name());
     }
     check_options(call, name, &options).await?;
-    let map = call.map().await?;
+    check_feed(&*call.map().await?, &current, &options)?;
+    let (status, info) = patch_info(call, &current, &options).await?;
+    drop(guard);
+    let response = finish(call, status, &info, &options, warnings).await?;
+    confirm_options(call, Some(&current), &info).await.map(|()| response)
+}
+
+fn check_rule_changes(options: &CollectionPatch) -> Result<(), Refusal> {
+    if options.rule_changes.len() > RULE_CHANGES_MAX {
+        let detail = format!("a request can change at most {RULE_CHANGES_MAX} rules");
+        return Err(Refusal::new(ProblemType::BadRequest, detail)
+            .field("ruleChanges")
+            .limit(RULE_CHANGES_MAX));
+    }
+    if options.rules.is_some() && !options.rule_changes.is_empty() {
+        let detail = "send either rules or ruleChanges";
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field("ruleChanges"));
+    }
+    Ok(())
+}
+
+fn check_feed(
+    map: &ClusterMap,
+    current: &wire::CollectionInfo,
+    options: &CollectionPatch,
+) -> Result<(), Refusal> {
     // The catalog would refuse this only after the other options had changed.
     if options.changes == Some(None)
         && let Some(user) = map.wire().subscriptions.iter().find(|info| info.collection == current.id)
@@ -191,10 +213,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
         let detail = format!("subscription {:?} needs this collection's changes; delete it first", user.name);
         return Err(Refusal::new(ProblemType::Conflict, detail).field("changes"));
     }
-    let (status, info) = patch_info(call, &current, &options).await?;
-    drop(guard);
-    let response = finish(call, status, &info, &options, warnings).await?;
-    confirm_options(call, Some(&current), &info).await.map(|()| response)
+    Ok(())
 }
 
 /// The likely mistakes in the new rules of an existing collection.
@@ -255,6 +274,15 @@ async fn patch_info(
     if !has_basics(options) && !has_quotas(options) && options.rules.is_none() {
         return Ok((StatusCode::OK, current.clone()));
     }
+    let (info, kept) = patched(current, options)?;
+    put_info(call, info, Some(kept)).await
+}
+
+/// What the catalog must be sent to patch `current`.
+fn patched(
+    current: &wire::CollectionInfo,
+    options: &CollectionPatch,
+) -> Result<(wire::CollectionInfo, wire::KeptOptions), Refusal> {
     // Only valid names enter the log: those of rules that exist, or will.
     let exists = |name: &&String| current.rules.iter().any(|rules| rules.names.contains(name));
     let changes = options.rule_changes.iter().filter(|(name, condition)| condition.is_some() || exists(name));
@@ -268,7 +296,16 @@ async fn patch_info(
         default_ttl: options.default_ttl.is_none(),
         require_preconditions: options.require_preconditions.is_none(),
     };
-    put_info(call, info, Some(kept)).await
+    Ok((info, kept))
+}
+
+fn define_rules(map: &ClusterMap, info: &mut wire::CollectionInfo) {
+    if let Some(rules) = &mut info.rules {
+        rules.define_in(
+            format::of(map),
+            map.collection(&info.name).and_then(|current| current.rules.as_ref()),
+        );
+    }
 }
 
 async fn put_info(
@@ -276,12 +313,8 @@ async fn put_info(
     mut info: wire::CollectionInfo,
     kept: Option<wire::KeptOptions>,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
-    if let Some(rules) = &mut info.rules {
-        let map = call.map().await?;
-        rules.define_in(
-            format::of(&map),
-            map.collection(&info.name).and_then(|current| current.rules.as_ref()),
-        );
+    if info.rules.is_some() {
+        define_rules(&*call.map().await?, &mut info);
     }
     let reply = call.app.cluster.put_collection(info.clone(), kept, call.deadline).await?;
     if !reply.refused.is_empty() {
@@ -333,6 +366,10 @@ async fn set_changes(
         return Err(Refusal::new(kind, reply.refused).field("changes"));
     }
     reached(call, reply.epoch).await?;
+    confirm_feeds(call).await
+}
+
+async fn confirm_feeds(call: &Call<'_>) -> Result<(), Refusal> {
     let bounds =
         call.app.forwarder.change_bounds(HashRange::ALL, &wire::ChangeFilter::default(), call.deadline).await;
     bounds.map(drop).map_err(|error| unconfirmed(&error))

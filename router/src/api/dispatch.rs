@@ -5,7 +5,7 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use http::Method;
 
-use super::admin::{diagnostics, health, indexes, markers, operations, references, tokens};
+use super::admin::{definitions, diagnostics, health, indexes, markers, operations, references, tokens};
 use super::call::{Call, check_sort};
 use super::preconditions::{check_batch, check_post, check_unversioned};
 use super::query::{list, search};
@@ -106,6 +106,10 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::Index { name, index } => Box::pin(indexes::one(call, body, name, index)).await,
         Target::References { name } => Box::pin(references::list(call, name)).await,
         Target::Reference { name, reference } => Box::pin(references::one(call, body, name, reference)).await,
+        Target::Definitions => {
+            check_unversioned(headers)?;
+            Box::pin(definitions::change(call, body)).await
+        }
         Target::Subscriptions => Box::pin(subscriptions::list(call)).await,
         Target::Subscription { name } => Box::pin(subscriptions::one(call, body, name)).await,
         Target::Seek { name } => Box::pin(subscriptions::seek(call, body, name)).await,

@@ -108,6 +108,20 @@ impl ClusterCalls {
         self.call(true, deadline, call).await
     }
 
+    /// Changes many definitions at once. Asking again is harmless.
+    ///
+    /// # Errors
+    /// 409, 503, or 504 when the outcome is not known.
+    pub async fn change_definitions(
+        &self,
+        batch: wire::CatalogBatch,
+        deadline: Instant,
+    ) -> Result<wire::CatalogReply, Refusal> {
+        let call =
+            async |mut client: ClusterClient<FencedChannel>| client.change_definitions(batch.clone()).await;
+        self.call(true, deadline, call).await
+    }
+
     /// Plans, starts, shows and controls operations. Asking again is harmless: what is under way already is answered,
     /// except that a repeated split or merge is refused.
     ///

@@ -21,7 +21,7 @@ macro_rules! released {
         fn released<'a>(target: path::Target<'a>, path: &str) -> Result<Target<'a>, Refusal> {
             Ok(match target {
                 $(path::Target::$variant $({ $($field),* })? => Target::$variant $({ $($field),* })?,)*
-                path::Target::SetEngine | path::Target::Purge | path::Target::RepairTime | path::Target::Revive | path::Target::Mark { .. } | path::Target::Aggregate { .. } | path::Target::QueryShapes
+                path::Target::Definitions | path::Target::SetEngine | path::Target::Purge | path::Target::RepairTime | path::Target::Revive | path::Target::Mark { .. } | path::Target::Aggregate { .. } | path::Target::QueryShapes
                 | path::Target::References { .. } | path::Target::Reference { .. } | path::Target::DeleteInSteps { .. } => {
                     return Err(no_such_path(path));
                 }

@@ -147,6 +147,8 @@ pub enum Target<'a> {
         name: Cow<'a, str>,
     },
     Cluster,
+    /// `/admin/v1/definitions:batchChange`
+    Definitions,
     /// `/admin/v1/cluster:purge`
     Purge,
     /// `/admin/v1/cluster:repairTime`
@@ -269,6 +271,7 @@ impl<'a> Target<'a> {
             "/admin/v1/cluster:setEngine" => return Ok(Self::SetEngine),
             "/admin/v1/cluster:setReplicas" => return Ok(Self::SetReplicas),
             "/admin/v1/cluster:upgrade" => return Ok(Self::Upgrade),
+            "/admin/v1/definitions:batchChange" => return Ok(Self::Definitions),
             "/admin/v1/hot-keys" => return Ok(Self::HotKeys),
             "/admin/v1/query-shapes" => return Ok(Self::QueryShapes),
             "/admin/v1/diagnostics" => return Ok(Self::Diagnostics),

@@ -2,13 +2,13 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{Index, IndexDefinition, IndexList};
+use borough_proto::http_api::{DefinitionBatch, DefinitionResults, Index, IndexDefinition, IndexList};
 
 use super::parameters::{OfIndex, OfName, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(list_indexes, get_index, put_index, delete_index))]
+#[openapi(paths(list_indexes, get_index, put_index, delete_index, change_definitions))]
 pub struct Routes;
 
 /// List a collection's indexes
@@ -42,3 +42,16 @@ fn put_index() {}
     params(OfName, OfIndex, Timeout),
     responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]
 fn delete_index() {}
+
+/// Change many collections, indexes and references at once
+///
+/// `borough apply` uses this, because each change of the catalog takes time in proportion to its size. The changes are made
+/// in order, up to one that is refused, that needs a collection from the same request, or for which no time is left. Send
+/// the rest again; an error is about the first change. It does not wait for builds. It needs data format 8.
+#[utoipa::path(post, path = "/admin/v1/definitions:batchChange", operation_id = "changeDefinitions", tag = "admin", params(Timeout),
+    request_body(content = DefinitionBatch, example = json!({"definitions": [
+        {"createCollection": {"collection": "invoices", "options": {"sortKey": true}}},
+        {"createCollection": {"collection": "receipts", "options": {}}}]})),
+    responses((status = 200, description = "The changes that were made.", body = DefinitionResults),
+        (status = 404, response = Problem), (status = 409, response = Problem), BodyProblems, CallProblems))]
+fn change_definitions() {}

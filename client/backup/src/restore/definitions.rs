@@ -13,16 +13,15 @@ const NAMED_MAX: usize = 20;
 
 impl Job<'_> {
     pub(super) async fn create_definitions(&self, restore: &wire::Restore) -> Result<()> {
-        let mut required = Vec::new();
+        let (mut feeds, mut indexes, mut required) = (Vec::new(), Vec::new(), Vec::new());
         for (collection, &id) in self.collections.iter().zip(&restore.collections) {
-            if let Some(images) = collection.changes() {
-                self.client.set_changes(id, images).await?;
-            }
+            feeds.extend(collection.changes().map(|images| (id, images)));
             for index in &collection.indexes {
-                self.client.create_index(index.info(id)).await?;
+                indexes.push(index.info(id));
                 required.extend(index.ready.then(|| index.info(id)));
             }
         }
+        Box::pin(self.client.define(&feeds, &indexes)).await?;
         required.extend(Box::pin(self.create_references(restore)).await?);
         (self.observer)(Event::Phase(Phase::Indexes, required.len()));
         for info in required {
@@ -35,7 +34,7 @@ impl Job<'_> {
 
 /// The index or reference with the name of `wanted`.
 fn find<'m>(map: &'m ClusterMap, wanted: &wire::IndexInfo) -> Result<&'m wire::IndexInfo> {
-    let found = map.wire().indexes.iter().find(|index| index.is_named_like(wanted));
+    let found = map.definitions_of(wanted.collection).find(|index| index.is_named_like(wanted));
     found.with_context(|| format!("{} {} was deleted", wanted.noun(), wanted.name))
 }
 

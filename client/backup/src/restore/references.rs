@@ -7,6 +7,8 @@
 //! A copy under another name is for looking at. Enforced references would let it refuse the application's deletions, and
 //! let those change it, so its references to live collections only serve `expand`.
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use borough_proto::ClusterMap;
 use borough_proto::format::Feature;
@@ -22,17 +24,20 @@ impl Job<'_> {
     /// the cut, and whose targets come from it too.
     pub(super) async fn create_references(&self, restore: &wire::Restore) -> Result<Vec<IndexInfo>> {
         let map = self.client.map().await?;
-        let mut without_orphans = Vec::new();
+        // The new ids of the restored collections, by their ids in the backup.
+        let ids: BTreeMap<u32, u32> =
+            self.collections.iter().map(|old| old.id).zip(restore.collections.iter().copied()).collect();
+        let (mut all, mut without_orphans) = (Vec::new(), Vec::new());
         for (collection, source) in self.collections.iter().zip(restore.collections.iter().copied()) {
             for reference in &collection.references {
-                let restored_target = self.id_after_restore(restore, reference.target);
+                let restored_target = ids.get(&reference.target).copied();
                 let reference = &self.as_restored(reference, &collection.name, restored_target.is_none());
                 match resolve(&map, reference, source, restored_target) {
                     Ok(mut info) => {
                         info.enforce_at_once = (reference.ready || reference.enforce_at_once)
                             && info.enforced().is_some()
                             && map.has(Feature::LastingReferences);
-                        self.client.create_index(info.clone()).await?;
+                        all.push(info.clone());
                         if reference.ready && restored_target.is_some() {
                             without_orphans.push(info);
                         }
@@ -49,6 +54,7 @@ impl Job<'_> {
                 }
             }
         }
+        self.client.define(&[], &all).await?;
         Ok(without_orphans)
     }
 
@@ -68,12 +74,6 @@ impl Job<'_> {
         }
         reference
     }
-
-    /// The new id of the collection that has `old_id` in the backup. `None` if it is not being restored.
-    fn id_after_restore(&self, restore: &wire::Restore, old_id: u32) -> Option<u32> {
-        let position = self.collections.iter().position(|collection| collection.id == old_id)?;
-        restore.collections.get(position).copied()
-    }
 }
 
 /// The reference with this cluster's collection ids, or the reason why it cannot be restored.
@@ -91,6 +91,6 @@ fn resolve(
     let existing = map.collection(name).map(|info| info.id).filter(|&id| id != source);
     let target = restored_target.or(existing).ok_or_else(|| format!("its target {name} does not exist"))?;
     let info = reference.info(source, target);
-    check_reference(map.wire(), &info).map_err(|invalid| invalid.to_string())?;
+    check_reference(&map.around(&info), &info).map_err(|invalid| invalid.to_string())?;
     Ok(info)
 }

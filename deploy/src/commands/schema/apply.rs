@@ -7,14 +7,15 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::format::Feature;
-use borough_proto::http_api::{CollectionOptions, CollectionPatch, ReferenceDefinition};
+use borough_proto::http_api::{CollectionOptions, CollectionPatch};
 use borough_proto::query::conflict;
 use borough_transfer::export::Census;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use self::batches::Batches;
 use self::definitions::{Definitions, Members};
-use self::plan::{Action, Plan};
+use self::plan::{Action, Plan, Step};
 use self::usage::Usage;
 use crate::cli::ApplyArgs;
 use crate::commands::client;
@@ -23,6 +24,7 @@ use crate::exit::{print, print_data, warn};
 use crate::text;
 
 mod backlogs;
+mod batches;
 mod check;
 mod constraints;
 pub(crate) mod definitions;
@@ -155,11 +157,23 @@ async fn carry_out(
 ) -> Result<()> {
     // An old index serves queries and guards values until its successor is ready.
     let (removals, additions): (Vec<_>, Vec<_>) = plan.steps.iter().partition(|step| step.action.removes());
-    for step in additions {
-        act(admin, &step.action).await.with_context(|| step.failure())?;
-    }
+    take(admin, &additions, keep_backlogs, announced).await?;
     Box::pin(constraints::wait(admin, wanted)).await?;
-    for step in removals {
+    take(admin, &removals, keep_backlogs, announced).await
+}
+
+async fn take(admin: &Admin, mut steps: &[&Step], keep_backlogs: bool, announced: &[String]) -> Result<()> {
+    let mut batches = Batches::for_steps(admin, steps.len()).await;
+    while let Some((&step, later)) = steps.split_first() {
+        let made = Box::pin(batches.send(admin, steps)).await?;
+        let count = made.len();
+        for (step, result) in steps.iter().zip(made) {
+            show_warnings(admin, &step.action, result.warnings).await?;
+        }
+        if count > 0 {
+            steps = steps.get(count..).unwrap_or_default();
+            continue;
+        }
         // Events may have arrived during the builds.
         for discarded in backlogs::discarded(admin, std::slice::from_ref(step)).await {
             ensure!(!keep_backlogs, "{}: {discarded}\n{}", step.failure(), backlogs::HINT);
@@ -167,12 +181,15 @@ async fn carry_out(
                 warn(&discarded);
             }
         }
-        act(admin, &step.action).await.with_context(|| step.failure())?;
+        let warnings = Box::pin(act(admin, &step.action)).await.with_context(|| step.failure())?;
+        show_warnings(admin, &step.action, warnings).await?;
+        steps = later;
     }
     Ok(())
 }
 
-async fn act(admin: &Admin, action: &Action) -> Result<()> {
+/// Returns the cluster's warnings.
+async fn act(admin: &Admin, action: &Action) -> Result<Vec<String>> {
     match action {
         Action::CreateCollection { name, options } => {
             let patch: CollectionPatch = typed(options)?;
@@ -187,9 +204,7 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
             }
         }
         Action::PatchCollection { name, options } => {
-            for warning in admin.patch_collection(name, &typed(options)?).await?.warnings {
-                warn(&format!("collection {name}: {warning}"));
-            }
+            return Ok(admin.patch_collection(name, &typed(options)?).await?.warnings);
         }
         Action::StopChanges { collection } => {
             admin.set_changes(collection, None).await?;
@@ -201,35 +216,48 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
             admin.delete_subscription(name).await?;
         }
         Action::CreateIndex { collection, name, definition } => {
-            let mut warnings = admin.start_index(collection, name, definition).await?.warnings;
-            if !warnings.is_empty() {
-                for other in admin.indexes(collection).await? {
-                    let conflicts = conflict::between((name, definition), (&other.name, &other.definition()));
-                    warnings.retain(|warning| !repeats_the_plan(warning, &conflicts));
-                }
-            }
-            for warning in warnings {
-                warn(&format!("index {collection}/{name}: {warning}"));
-            }
+            return Ok(admin.start_index(collection, name, definition).await?.warnings);
         }
         Action::DeleteIndex { collection, name } => {
             admin.delete_index(collection, name).await?;
         }
         Action::PutReference { collection, name, definition } => {
-            create_reference(admin, collection, name, definition).await?;
+            return Ok(admin.start_reference(collection, name, definition).await?.warnings);
         }
         Action::ReplaceReference { collection, name, definition } => {
             // Another run may have replaced it since the plan was made.
             let found = admin.reference(collection, name).await;
             if !found.is_ok_and(|found| found.definition().is_same_as(definition)) {
                 admin.delete_reference(collection, name).await?;
-                create_reference(admin, collection, name, definition).await?;
+                return Ok(admin.start_reference(collection, name, definition).await?.warnings);
             }
         }
         Action::DeleteReference { collection, name } => {
             admin.delete_reference(collection, name).await?;
         }
     }
+    Ok(Vec::new())
+}
+
+async fn show_warnings(admin: &Admin, action: &Action, mut warnings: Vec<String>) -> Result<()> {
+    let subject = match action {
+        _ if warnings.is_empty() => return Ok(()),
+        Action::CreateCollection { name, .. } | Action::PatchCollection { name, .. } => {
+            format!("collection {name}")
+        }
+        Action::CreateIndex { collection, name, definition } => {
+            for other in admin.indexes(collection).await? {
+                let conflicts = conflict::between((name, definition), (&other.name, &other.definition()));
+                warnings.retain(|warning| !repeats_the_plan(warning, &conflicts));
+            }
+            format!("index {collection}/{name}")
+        }
+        Action::PutReference { collection, name, .. } | Action::ReplaceReference { collection, name, .. } => {
+            format!("reference {collection}/{name}")
+        }
+        _ => return Ok(()),
+    };
+    warnings.iter().for_each(|warning| warn(&format!("{subject}: {warning}")));
     Ok(())
 }
 
@@ -237,18 +265,6 @@ async fn act(admin: &Admin, action: &Action) -> Result<()> {
 /// words differently is printed a second time.
 fn repeats_the_plan(warning: &str, conflicts: &[conflict::Conflict]) -> bool {
     conflicts.iter().any(|conflict| conflict.message == warning)
-}
-
-async fn create_reference(
-    admin: &Admin,
-    collection: &str,
-    name: &str,
-    definition: &ReferenceDefinition,
-) -> Result<()> {
-    for warning in admin.start_reference(collection, name, definition).await?.warnings {
-        warn(&format!("reference {collection}/{name}: {warning}"));
-    }
-    Ok(())
 }
 
 fn typed<T: DeserializeOwned>(members: &Members) -> Result<T> {

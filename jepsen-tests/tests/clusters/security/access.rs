@@ -69,6 +69,7 @@ fn admin_need(method: &str, path: &str) -> Need {
         | ("get" | "put" | "patch", "collections/{name}")
         | ("get" | "put" | "delete", "collections/{name}/indexes/{index}")
         | ("get" | "put" | "delete", "collections/{name}/references/{reference}")
+        | ("post", "definitions:batchChange")
         | ("put" | "delete", "subscriptions/{name}") => Schema,
         _ => Admin,
     }

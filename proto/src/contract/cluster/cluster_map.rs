@@ -163,6 +163,18 @@ impl ClusterMap {
         self.owned.range((collection, 0)..=(collection, u32::MAX)).filter_map(|&(_, id)| self.index(id))
     }
 
+    /// The part of the map that validating `index` reads, so that this does not take longer in a large catalog.
+    #[doc(hidden)]
+    pub fn around(&self, index: &wire::IndexInfo) -> wire::ClusterMap {
+        let ids = [index.collection].into_iter().chain(index.reference.map(|reference| reference.target));
+        let collections = ids.filter_map(|id| self.collection_by_id(CollectionId(id)));
+        wire::ClusterMap {
+            collections: collections.map(|info| wire::CollectionInfo::clone(info)).collect(),
+            indexes: self.definitions_of(index.collection).cloned().collect(),
+            ..Default::default()
+        }
+    }
+
     /// The indexes of a collection, oldest first.
     pub fn indexes_of(&self, collection: u32) -> impl Iterator<Item = &wire::IndexInfo> + Clone {
         self.definitions_of(collection).filter(|index| index.reference.is_none() && !index.is_hidden())

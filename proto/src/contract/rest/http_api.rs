@@ -11,6 +11,7 @@ mod access;
 mod aggregate;
 mod changes;
 mod collection_patch;
+mod definitions;
 mod engine;
 mod expand;
 mod growth;
@@ -36,6 +37,7 @@ pub use access::{
 pub use aggregate::{AggregateItem, AggregateReply, AggregateRequest, Aggregation};
 pub use changes::{ChangeOptions, CollectionDetails, Images};
 pub use collection_patch::CollectionPatch;
+pub use definitions::{DefinitionBatch, DefinitionChange, DefinitionResult, DefinitionResults};
 pub use engine::{SetEngine, StorageEngine};
 pub use expand::Expand;
 pub use growth::Growth;

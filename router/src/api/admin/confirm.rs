@@ -1,5 +1,6 @@
 //! Waits until every shard has confirmed a change of a definition. One that has not may still serve by the old one.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
@@ -24,15 +25,22 @@ pub async fn changes(call: &Call<'_>, subject: &str, changed: bool) -> Result<()
     let is_confirmed = if changed && !map.has(Feature::ConfirmedChanges) {
         unconfirmed::ask_leaders(&call.app.forwarder, &map, call.deadline).await.is_ok()
     } else {
-        wait(call, subject).await
+        wait(call, |own| own == subject).await
     };
-    if is_confirmed {
-        return Ok(());
-    }
+    if is_confirmed { Ok(()) } else { Err(overdue(subject)) }
+}
+
+/// [`changes`] for many subjects, from data format 4.
+pub(super) async fn all_changes(call: &Call<'_>, subjects: &BTreeSet<String>) -> Result<(), Refusal> {
+    let is_confirmed = wait(call, |own| subjects.contains(own)).await;
+    if is_confirmed { Ok(()) } else { Err(overdue("the definitions")) }
+}
+
+fn overdue(subject: &str) -> Refusal {
     let detail = format!(
         "the change to {subject} was made, but not every shard has confirmed it; it finishes by itself once all shards are available"
     );
-    Err(Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied))
+    Refusal::new(ProblemType::DeadlineExceeded, detail).outcome(Outcome::Applied)
 }
 
 /// Waits until a collection of this name can be created. The catalog checks too, but the caller learns less from it.
@@ -41,7 +49,7 @@ pub async fn changes(call: &Call<'_>, subject: &str, changed: bool) -> Result<()
 /// 503.
 pub(super) async fn name_is_free(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
     let subject = unconfirmed::collection(name);
-    if call.app.forwarder.watch().map().collection(name).is_some() || wait(call, &subject).await {
+    if call.app.forwarder.watch().map().collection(name).is_some() || wait(call, |own| own == subject).await {
         return Ok(());
     }
     Err(Refusal::new(ProblemType::Unavailable, unconfirmed::still_closing(&subject))
@@ -49,12 +57,12 @@ pub(super) async fn name_is_free(call: &Call<'_>, name: &str) -> Result<(), Refu
 }
 
 /// Whether the changes were confirmed by the deadline. Later ones are not waited for.
-async fn wait(call: &Call<'_>, subject: &str) -> bool {
+async fn wait(call: &Call<'_>, matters: impl Fn(&str) -> bool) -> bool {
     let watch = call.app.forwarder.watch();
     let since = watch.map().epoch();
     loop {
         let map = watch.map();
-        if !map.wire().unconfirmed.iter().any(|change| change.epoch <= since && change.subject == subject) {
+        if !map.wire().unconfirmed.iter().any(|change| change.epoch <= since && matters(&change.subject)) {
             return true;
         }
         if !watch.reached(map.epoch() + 1, call.deadline).await {

@@ -91,7 +91,7 @@ pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response
 }
 
 /// The rest of the time is for the response, which must not be a timeout.
-fn end_of_waiting(call: &Call<'_>) -> Instant {
+pub(super) fn end_of_waiting(call: &Call<'_>) -> Instant {
     call.arrived + (call.deadline - call.arrived) * 3 / 4
 }
 
@@ -110,11 +110,9 @@ pub(super) async fn find(call: &Call<'_>, named: Named<'_>) -> Result<wire::Inde
 
 pub(super) fn known(call: &Call<'_>, named: Named<'_>) -> Option<wire::IndexInfo> {
     let is_named = |index: &&wire::IndexInfo| {
-        index.collection == named.info.id
-            && index.name == named.name
-            && index.reference.is_some() == named.is_reference
+        index.name == named.name && index.reference.is_some() == named.is_reference
     };
-    call.app.forwarder.watch().map().wire().indexes.iter().find(is_named).cloned()
+    call.app.forwarder.watch().map().definitions_of(named.info.id).find(is_named).cloned()
 }
 
 async fn put(
@@ -123,7 +121,20 @@ async fn put(
     info: &CollectionInfo,
     name: &str,
 ) -> Result<Response, Refusal> {
-    let mut wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let (wanted, doubts) = Box::pin(prepare(call, info, name, wanted)).await?;
+    let (reply, index) = create(call, &*call.map().await?, Named::index(info, name), wanted).await?;
+    let shown = with_warnings(&index, &call.app.forwarder.watch().map(), doubts);
+    Ok(with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Checks a definition. Returns it as the catalog takes it, and the doubts that the stored documents raise.
+pub(super) async fn prepare(
+    call: &Call<'_>,
+    info: &CollectionInfo,
+    name: &str,
+    mut wanted: IndexDefinition,
+) -> Result<(wire::IndexInfo, Vec<String>), Refusal> {
     if wanted.condition.is_none() && wanted.fields.iter().any(|field| field.partial) {
         let detail = "the fields are those of a partial index, so the definition needs its \"where\"";
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("where"));
@@ -137,7 +148,7 @@ async fn put(
     let (map, written) = (call.map().await?, wanted.fields.clone());
     let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
-    definition::validate(&wanted, map.wire())?;
+    definition::validate(&wanted, &map.around(&wanted))?;
     // An older meta leader would drop the options that it does not know.
     format::check_definitions(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
@@ -147,10 +158,7 @@ async fn put(
     } else {
         Vec::new()
     };
-    let (reply, index) = create(call, &map, named, wanted).await?;
-    let mut shown = with_warnings(&index, &call.app.forwarder.watch().map());
-    shown.warnings.extend(if doubts.is_empty() { Vec::from_iter(index.doubt()) } else { doubts });
-    Ok(with_status(&reply, json_value(StatusCode::OK, &shown)))
+    Ok((wanted, doubts))
 }
 
 /// Creates `wanted` unless it exists, and returns it with its state. On an empty collection, it waits for the build.
@@ -210,13 +218,14 @@ async fn check_definition(
     Ok(warnings)
 }
 
-fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap) -> Index {
+pub(super) fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap, doubts: Vec<String>) -> Index {
     let mut index = Index::from(info);
     let definition = index.definition();
     for other in map.indexes_of(info.collection).map(Index::from) {
         let conflicts = conflict::between((&info.name, &definition), (&other.name, &other.definition()));
         index.warnings.extend(conflicts.into_iter().map(|conflict| conflict.message));
     }
+    index.warnings.extend(if doubts.is_empty() { Vec::from_iter(info.doubt()) } else { doubts });
     index
 }
 

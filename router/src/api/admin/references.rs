@@ -60,6 +60,32 @@ pub async fn one(
 
 async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Response, Refusal> {
     let written: ReferenceDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let (wanted, warnings) = Box::pin(prepare(call, named, &written)).await?;
+    let (map, source, before) = (call.map().await?, named.info, indexes::known(call, named));
+    let is_revision = before
+        .as_ref()
+        .is_some_and(|before| before.reference != wanted.reference && before.checks_like(&wanted));
+    let (mut reply, found) = indexes::create(call, &map, named, wanted).await.map_err(|refusal| {
+        if is_revision && refusal.status() == 409 && !map.has(Feature::LastingReferences) {
+            refusal.detail("after `borough cluster upgrade`, onDelete can change in place")
+        } else {
+            refusal
+        }
+    })?;
+    confirm::changes(call, &unconfirmed::reference(&source.name, named.name), false).await?;
+    // A change in place starts no operation.
+    reply.changed &= before.is_none_or(|before| before.id != found.id);
+    let mut shown = found.shown_reference(call.app.forwarder.watch().map().wire());
+    shown.warnings = warnings;
+    Ok(indexes::with_status(&reply, json_value(StatusCode::OK, &shown)))
+}
+
+/// Checks a definition. Returns it as the catalog takes it, and warnings.
+pub(super) async fn prepare(
+    call: &Call<'_>,
+    named: Named<'_>,
+    written: &ReferenceDefinition,
+) -> Result<(IndexInfo, Vec<String>), Refusal> {
     let target = match call.collection(&written.to).await {
         Err(refusal) if refusal.status() == 404 => {
             return Err(Invalid::new("to", format!("there is no collection {:?}", written.to)).into());
@@ -67,14 +93,14 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
         found => found?,
     };
     let (map, source) = (call.map().await?, named.info);
-    let mut wanted = IndexInfo::of_reference(named.name, &written, source, &target);
+    let mut wanted = IndexInfo::of_reference(named.name, written, source, &target);
     let before = indexes::known(call, named);
     // The default neither changes a stored reference nor raises the data format.
     wanted.enforce_at_once |= written.enforce_at_once.is_none()
         && written.on_delete.is_some()
         && before.is_none()
         && map.has(Feature::LastingReferences);
-    definition::check_reference(map.wire(), &wanted)?;
+    definition::check_reference(&map.around(&wanted), &wanted)?;
     // All nodes must know the feature. An older meta leader would take a reference for an index, or drop the options
     // that it does not know.
     let needed = if wanted.enforce_at_once {
@@ -93,7 +119,6 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     }
     let mut warnings = Vec::new();
     let is_other = before.as_ref().is_none_or(|before| before.reference != wanted.reference);
-    let is_revision = is_other && before.as_ref().is_some_and(|before| before.checks_like(&wanted));
     if before.is_none() {
         warnings.extend(Box::pin(check_field(call, &map, source, wanted.reference_path())).await?);
     }
@@ -119,19 +144,7 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
             source.name
         ));
     }
-    let (mut reply, found) = indexes::create(call, &map, named, wanted).await.map_err(|refusal| {
-        if is_revision && refusal.status() == 409 && !map.has(Feature::LastingReferences) {
-            refusal.detail("after `borough cluster upgrade`, onDelete can change in place")
-        } else {
-            refusal
-        }
-    })?;
-    confirm::changes(call, &unconfirmed::reference(&source.name, named.name), false).await?;
-    // A change in place starts no operation.
-    reply.changed &= before.is_none_or(|before| before.id != found.id);
-    let mut shown = found.shown_reference(call.app.forwarder.watch().map().wire());
-    shown.warnings = warnings;
-    Ok(indexes::with_status(&reply, json_value(StatusCode::OK, &shown)))
+    Ok((wanted, warnings))
 }
 
 /// Whether its path, an index or a stored document shows that the reference's field is an array.

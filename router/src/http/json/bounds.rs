@@ -67,6 +67,7 @@ impl Shape {
             "select" => Self::Elements(limits::AGGREGATE_SELECT_MAX),
             "ackIds" => Self::Elements(limits::PULL_EVENTS_MAX),
             "consumers" => Self::Elements(limits::CONSUMERS_MAX),
+            "definitions" => Self::Elements(limits::DEFINITIONS_AT_ONCE_MAX),
             "nodes" => Self::Elements(limits::LOST_NODES_MAX),
             "rules" => Self::Elements(limits::RULES_MAX),
             "ruleChanges" => Self::Elements(limits::RULE_CHANGES_MAX),

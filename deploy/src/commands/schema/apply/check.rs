@@ -98,11 +98,14 @@ fn reference_mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String>
     let mut found = Vec::new();
     for (source, collection) in collections.iter().zip(merged.collections.values()) {
         let Some(listed) = wanted.collections.get(&source.name) else { continue };
+        // Only a collection's own references count.
+        map.indexes.clear();
         let unlisted =
             collection.references.iter().filter(|(name, _)| !listed.references.contains_key(*name));
         for (name, reference) in unlisted.chain(&listed.references) {
             let (subject, to) = (format!("reference {}/{name}", source.name), &reference.to);
-            let Some(target) = collections.iter().find(|target| target.name == *to) else {
+            let position = collections.binary_search_by(|target| target.name.cmp(to)).ok();
+            let Some(target) = position.and_then(|position| collections.get(position)) else {
                 found.push(format!("{subject}: collection {to} is neither in the file nor in the cluster"));
                 continue;
             };

@@ -39,7 +39,7 @@ pub struct Step {
     details: Vec<String>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub enum Action {
     CreateCollection { name: String, options: Members },
     PatchCollection { name: String, options: Members },
@@ -83,6 +83,11 @@ impl Action {
 impl Step {
     pub fn failure(&self) -> String {
         format!("cannot {}, so the later steps were not taken", self.title)
+    }
+
+    /// For a request with this step and later ones whose outcome is open.
+    pub fn doubt(&self) -> String {
+        format!("cannot confirm the steps from `{}` on; apply the file again", self.title)
     }
 }
 
