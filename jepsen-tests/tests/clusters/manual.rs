@@ -69,6 +69,28 @@ fn commands_that_are_not_run_have_valid_arguments() -> anyhow::Result<()> {
     report(&failures)
 }
 
+/// `deploy.md` sets up encrypted backups, which a command without a key can neither read nor add to.
+#[test]
+fn runbooks_pass_the_key_of_the_backups() -> anyhow::Result<()> {
+    let (mut checked, mut failures) = (0, Vec::new());
+    for name in ["deploy.md", "incidents.md", "disasters.md"] {
+        let page = pages()?.into_iter().find(|page| page.name == format!("docs/operate/{name}"));
+        let page = page.ok_or_else(|| anyhow::anyhow!("{name} is missing"))?;
+        for command in page.examples.iter().map(|example| example.command.as_str()).chain(page.code_spans()) {
+            let commands = ["restore", "recover", "backup run", "standby run", "standby promote"];
+            let uses_backups = commands.iter().any(|words| command.starts_with(&format!("borough {words} ")));
+            let is_complete = command.contains("--from ") || command.contains("--to ");
+            // Abandoning a restore reads no backup.
+            if uses_backups && is_complete && !command.contains("--abandon") {
+                checked += 1;
+                failures.extend((!command.contains("--key-file ")).then(|| format!("{name}: {command}")));
+            }
+        }
+    }
+    assert!(checked > 0, "no commands were found");
+    report(&failures)
+}
+
 #[test]
 fn links_and_source_paths_exist() -> anyhow::Result<()> {
     let pages = pages()?;

@@ -32,6 +32,8 @@ use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::wait::until;
 use serde_json::Value;
 
+pub use self::moments::moment;
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands() -> Result<()> {
     let three_nodes = Box::pin(Cluster::start(Options { shards: 3, ..Options::steady() }));

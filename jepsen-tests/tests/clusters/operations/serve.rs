@@ -16,6 +16,8 @@ use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::wait::until;
 use serde_json::Value;
 
+use super::backups::moment;
+
 pub const LIMIT: Duration = Duration::from_secs(60);
 pub const PORT: u16 = 18484;
 /// Tests run in parallel, and stop their servers often.
@@ -181,11 +183,19 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     let conf = std::fs::read_to_string(site.path("a/backup/cluster.conf"))?;
     let nodes = conf.lines().find_map(|line| line.strip_prefix("BOROUGH_NODES=")).context("no nodes")?;
     let variables = [("BOROUGH_NODES".to_owned(), nodes.to_owned())];
-    let args = site.args("backup run --to ~/backups --cert-dir ~/a/backup");
+    site.ok("backup keygen --out ~/encryption.key").await?;
+    let args = site.args("backup run --to ~/backups --cert-dir ~/a/backup --key-file ~/encryption.key.pub");
     let output = run(&args, &variables, b"", LIMIT).await?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let args = [args, site.args("--router ftp://@7")].concat();
     ensure!(!run(&args, &variables, b"", LIMIT).await?.status.success(), "the variable won over --router");
+
+    // The runbook for a mistake needs only `admin.env` and the private key.
+    let began = moment().await?;
+    site.ok("delete users 1").await?;
+    let interval = format!("--at {began} --until {}", moment().await?);
+    site.ok(&format!("restore --from ~/backups --key-file ~/encryption.key {interval} --yes")).await?;
+    ensure!(site.json("get users 1").await?["a"] == 1);
 
     server.kill()?;
     std::fs::remove_dir_all(site.path("a/node"))?;

@@ -177,9 +177,10 @@ async fn one_of_two_machines_is_lost() -> Result<()> {
 
     first.terminate(LIMIT).await?;
     fs::rename(site.path("a"), site.path("old"))?;
-    site.ok("recover --data-dir ~/old --to ~/recovered").await?;
+    site.ok("backup keygen --out ~/encryption.key").await?;
+    site.ok("recover --data-dir ~/old --to ~/recovered --key-file ~/encryption.key.pub").await?;
     let _new = site.first().await?;
-    site.ok("restore --from ~/recovered").await?;
+    site.ok("restore --from ~/recovered --key-file ~/encryption.key").await?;
     site.ok("get users 1").await.map(drop)
 }
 
