@@ -1,67 +1,112 @@
-//! Puts one partition back in place: compares its documents in a backup with the live ones, and writes the differences.
+//! Restores in place: undoes the changes of an interval, in one partition or in whole collections, and keeps later ones.
+//!
+//! Putting a partition back to a moment is the case in which the interval lasts until the preview.
 //!
 //! The command calls these functions in order:
 //!
-//! 1. [`preview`] finds the differences, which the operator then confirms.
+//! 1. [`preview`] finds the changed documents and counts the differences, which the operator then confirms.
 //! 2. [`save`] backs up the present state, so that the restore can itself be undone.
 //! 3. [`check_erasure_again`] refuses an id that has been erased since the preview.
-//! 4. [`apply`] writes the differences.
+//! 4. [`apply`] compares the documents again, and writes the differences.
+//! 5. [`finish`] tells the cluster that the restore has ended.
 //!
-//! The writes are ordinary ones, so watchers, indexes and later backups need nothing special. Each is conditional on the
-//! version that the preview saw, and no deletion cascades. No progress is stored, because a second run finds only what
-//! still differs.
+//! The writes are ordinary ones, so indexes and later backups need nothing special. Each is conditional on the version
+//! that was compared, and no deletion cascades. No progress is stored, because a second run finds only what still differs.
 
+mod changes;
 mod erasure;
+mod fields;
+mod history;
+mod live;
 mod order;
-mod read;
+mod resume;
+mod revert;
+mod spill;
+mod targets;
+mod transactions;
 mod write;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
 use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::BackupClient;
 use borough_proto::format::Feature;
+use borough_proto::http_api::format_time;
 use borough_proto::limits::ID_BYTES_MAX;
+use borough_proto::query::path;
 use borough_proto::wire::{self, ChangeKind, Document};
 use serde::Serialize;
 
+use self::changes::Changes;
 pub use self::erasure::check_erasure_again;
-use self::read::{Items, Memory};
-pub use self::write::{Skipped, apply, save};
+use self::history::{History, Reader};
+pub use self::resume::{abandon, finish};
+use self::spill::Spill;
+use self::targets::Target;
+pub use self::transactions::Transaction;
+pub use self::write::{Unrestored, apply, save};
 use crate::plan::Plan;
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 
-/// Expiry times that differ by less than this count as equal. The log stores a time to live instead of a time, so a
-/// write in a busy shard can expire a little later than it asked to.
-const EXPIRY_TOLERANCE_MS: u64 = 1000;
+const NO_CUT: &str = "a collection had writes by then, but no cut has it; it is a restored copy, or was both created and \
+                      deleted between two cuts";
 
-/// Which partition to restore, and to which point.
+/// What to restore, and to which point.
+#[derive(Default)]
 pub struct Options<'a> {
-    pub id: &'a str,
+    /// The partition. `None` means all ids, and needs `until_ms`.
+    pub id: Option<&'a str>,
     pub point: Point,
+    /// The end of the interval. `None` means the preview.
+    pub until_ms: Option<u64>,
     /// The collections to restore. An empty list means all of them.
     pub collections: Vec<&'a str>,
+    /// The paths of the fields to restore. An empty list means whole documents.
+    pub fields: Vec<String>,
     /// Give documents the time to live that they had left at that point.
     pub remaining_expiry: bool,
     /// Refuse unless the cut's file has this SHA-256.
     pub pin: Option<&'a str>,
     /// Only warn if the id was erased after that point, instead of refusing.
     pub even_if_erased: bool,
+    /// The words that named the two times, by which a repeated command is recognized.
+    pub typed_time: Option<&'a str>,
+    pub typed_until: Option<&'a str>,
+    /// The other flags that a command needs to finish this restore.
+    pub flags: Vec<String>,
 }
 
-/// A document that differs from its backup.
+impl Options<'_> {
+    fn includes(&self, collection: &str) -> bool {
+        self.collections.is_empty() || self.collections.contains(&collection)
+    }
+}
+
+/// A document that the interval has changed, and what the restore makes of it.
 #[derive(Debug)]
 pub struct Difference {
     pub collection: String,
     pub key: wire::DocumentKey,
     pub live: Option<Document>,
-    /// The document in the backup. `None` if the restore deletes it.
+    /// The document as it should be. `None` if it should not exist.
     pub wanted: Option<Document>,
+    /// Why some of the interval's changes stay, if any do.
+    pub kept: Option<String>,
+    history: History,
 }
 
 impl Difference {
+    pub fn is_write(&self) -> bool {
+        !revert::is_same(self.live.as_ref(), self.wanted.as_ref())
+    }
+
+    /// Whether the document becomes exactly what it was at the start of the interval.
+    pub fn is_whole(&self) -> bool {
+        revert::is_same(self.history.before.as_ref(), self.wanted.as_ref())
+    }
+
     fn kind(&self) -> ChangeKind {
         match (&self.live, &self.wanted) {
             (None, _) => ChangeKind::Created,
@@ -71,143 +116,265 @@ impl Difference {
     }
 }
 
+/// A document, as messages name it.
+pub fn label(collection: &str, id: &str, sort: Option<&str>) -> String {
+    format!("{collection} {id:?}{}", sort.map(|sort| format!(" {sort:?}")).unwrap_or_default())
+}
+
 #[derive(Debug, Default, Serialize)]
 pub struct Counts {
     pub add: u64,
     pub change: u64,
     pub delete: u64,
+    /// The documents in which some of the interval's changes stay.
+    pub keep: u64,
 }
 
-/// What restoring a partition would do.
-#[derive(Debug, Default, Serialize)]
+impl Counts {
+    pub fn writes(&self) -> u64 {
+        self.add + self.change + self.delete
+    }
+}
+
+/// What a restore in place would do.
+#[derive(Default, Serialize)]
 pub struct Preview {
-    pub partition: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<String>,
     #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
     pub time_ms: u64,
+    /// The end of the interval, in RFC 3339.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub until: Option<String>,
     pub collections: BTreeMap<String, Counts>,
     /// How many events each subscription would get, by its name.
     pub subscriptions: BTreeMap<String, u64>,
+    /// Why collections are not restored, although they may differ.
     #[serde(skip)]
-    pub differences: Vec<Difference>,
+    pub uncompared: Vec<String>,
+    #[serde(skip)]
+    fields: Vec<String>,
+    #[serde(skip)]
+    record: wire::InPlaceRestore,
+    #[serde(skip)]
+    targets: Vec<Target>,
+    #[serde(skip)]
+    histories: Spill<History>,
+    #[serde(skip)]
+    partial: Spill<Transaction>,
     /// The first cut that was not searched for an erasure. `None` with `even_if_erased`, which needs no second search.
     #[serde(skip)]
     unsearched_cut: Option<u64>,
 }
 
 impl Preview {
-    fn add(
-        &mut self,
-        map: &ClusterMap,
-        info: &wire::CollectionInfo,
-        live: Option<Document>,
-        wanted: Option<Document>,
-    ) {
-        let sort = live.as_ref().or(wanted.as_ref()).and_then(|document| document.sort.clone());
-        let key = wire::DocumentKey { collection: info.id, id: self.partition.clone(), sort };
-        let difference = Difference { collection: info.name.clone(), key, live, wanted };
-        let (kind, counts) = (difference.kind(), self.collections.entry(info.name.clone()).or_default());
+    /// How many documents the restore would write.
+    pub fn writes(&self) -> u64 {
+        self.collections.values().map(Counts::writes).sum()
+    }
+
+    /// The transactions that the restore would undo only in part.
+    pub fn partial_transactions(&self) -> impl Iterator<Item = Result<Transaction>> + '_ {
+        self.partial.entries()
+    }
+}
+
+/// What the preview counts while it compares the documents.
+#[derive(Default)]
+struct Tally {
+    collections: BTreeMap<String, Counts>,
+    subscriptions: BTreeMap<String, u64>,
+}
+
+impl Tally {
+    fn add(&mut self, map: &ClusterMap, difference: &Difference) {
+        if difference.kept.is_some() {
+            self.collections.entry(difference.collection.clone()).or_default().keep += 1;
+        }
+        if !difference.is_write() {
+            return;
+        }
+        let (kind, counts) =
+            (difference.kind(), self.collections.entry(difference.collection.clone()).or_default());
         match kind {
             ChangeKind::Created => counts.add += 1,
             ChangeKind::Deleted => counts.delete += 1,
             _ => counts.change += 1,
         }
         for subscription in &map.wire().subscriptions {
-            if subscription.collection == info.id && subscription.kinds().any(|wanted| wanted == kind) {
+            if subscription.collection == difference.key.collection
+                && subscription.kinds().any(|wanted| wanted == kind)
+            {
                 *self.subscriptions.entry(subscription.name.clone()).or_default() += 1;
             }
         }
-        self.differences.push(difference);
     }
 }
 
-/// Compares the partition with its backup. This changes no document, but may take an incremental backup to reach the
-/// moment.
+/// Finds what the restore would change. This changes no document, but may take an incremental backup to reach a moment.
 pub async fn preview(
     client: &BackupClient,
     storage: &Storage,
     options: &Options<'_>,
     observer: Observer<'_>,
 ) -> Result<Preview> {
-    let (id, map) = (options.id, client.map().await?);
-    ensure!((1..=ID_BYTES_MAX).contains(&id.len()), "an id has 1 to {ID_BYTES_MAX} bytes");
-    ensure!(map.standby().is_none(), "this cluster is a standby; run `borough standby promote` first");
-    ensure!(
-        map.has(Feature::PartitionRestore),
-        "restoring a partition needs data format {}; nothing was changed\nhint: run `borough cluster upgrade`",
-        Feature::PartitionRestore.format()
-    );
-    let plan = Box::pin(point::plan(client, storage, options.point, Scope::Partition(id), observer)).await?;
-    plan.check_pin(options.pin)?;
-    if let Some(between) = &plan.between {
-        between.doubt(plan.cut.number, |name| options.includes(name), observer);
+    check(&*client.map().await?, options)?;
+    let (point, until_ms, started_ms) =
+        Box::pin(resume::interval(client, storage, options, observer)).await?;
+    let (start, end) = Box::pin(plans(client, storage, options, (point, until_ms), observer)).await?;
+    let (map, end) = (client.map().await?, end.as_deref());
+    let changes = match end {
+        Some(_) => Some(Box::pin(Changes::new(client, storage, &start, end)).await?),
+        // The changes of another cluster do not lead to these documents.
+        None if start.cluster.as_deref() != Some(map.cluster_id()) => None,
+        None => Box::pin(Changes::new(client, storage, &start, end)).await.ok(),
+    };
+    let targets = targets::choose(&map, &start.cut, end.map(|end| &end.cut), changes.as_ref(), options)?;
+    let mut reader = Reader::new(client, storage, options, &targets, observer);
+    let now_ms = cluster_time_ms(client).await?;
+    let started_ms = started_ms.unwrap_or(now_ms);
+    let found = Box::pin(reader.read(&start, end, changes.as_ref(), started_ms)).await?;
+    let Reader { others: mut parts, mut uncompared, written, .. } = reader;
+    let histories = writable(found, &targets, &options.fields, &mut uncompared)?;
+    let uncompared = uncompared.into_iter().filter_map(|position| targets.get(position as usize));
+    let mut uncompared =
+        Vec::from_iter(uncompared.map(|one| format!("collection {} {}", one.name, one.reason())));
+    if options.collections.is_empty()
+        && start
+            .between
+            .iter()
+            .flat_map(|between| &between.unknown_collections)
+            .any(|id| options.id.is_none() || written.contains(id))
+    {
+        uncompared.push(NO_CUT.to_owned());
     }
-    let (now_ms, mut memory) = (cluster_time_ms(client).await?, Memory::default());
-    let mut saved = Box::pin(read::saved(storage, &plan, options, now_ms, &mut memory, observer)).await?;
-    let map = client.map().await?;
-    check_collections(&map, &plan, options, &saved)?;
-    let mut preview = Preview { partition: id.to_owned(), time_ms: plan.cut.time_ms, ..Preview::default() };
-    for info in map.wire().collections.iter().filter(|info| options.includes(&info.name)) {
-        let Some(mut wanted) = saved.remove(&info.name) else {
-            if map.restore_of(info.id).is_none()
-                && !client.scan_partition(info.id, id, None).await?.items.is_empty()
-            {
-                let name = &info.name;
-                observer(Event::Notice(format!(
-                    "collection {name} is not in the backup of that time, and stays as it is"
-                )));
-            }
-            continue;
-        };
-        let compare = |live: Document| {
-            let wanted = wanted.remove(&live.sort);
-            if !wanted.as_ref().is_some_and(|wanted| is_same(wanted, &live)) {
-                preview.add(&map, info, Some(memory.keep(live)?), wanted);
-            }
-            Ok(())
-        };
-        read::live(client, info.id, id, compare).await?;
-        wanted.into_values().for_each(|wanted| preview.add(&map, info, None, Some(wanted)));
+    let mut preview = Preview {
+        partition: options.id.map(str::to_owned),
+        time_ms: start.cut.time_ms,
+        until: until_ms.map(format_time),
+        record: resume::describe(storage, options, &start, until_ms, started_ms),
+        uncompared,
+        fields: options.fields.clone(),
+        targets,
+        histories,
+        ..Preview::default()
+    };
+    let mut tally = Tally::default();
+    let count = |difference: &Difference| {
+        tally.add(&map, difference);
+        transactions::add(&mut parts, difference, &options.fields)
+    };
+    Box::pin(compare(client, &preview, count)).await?;
+    (preview.collections, preview.subscriptions) = (tally.collections, tally.subscriptions);
+    preview.partial = transactions::partial(parts)?;
+    if let Some(id) = options.id {
+        let next_cut = Box::pin(erasure::check(client, storage, &start, id, options, observer)).await?;
+        preview.unsearched_cut = (!options.even_if_erased).then_some(next_cut);
     }
-    let next_cut = Box::pin(erasure::check(client, storage, &plan, options, observer)).await?;
-    preview.unsearched_cut = (!options.even_if_erased).then_some(next_cut);
     Ok(preview)
 }
 
-impl Options<'_> {
-    fn includes(&self, collection: &str) -> bool {
-        self.collections.is_empty() || self.collections.contains(&collection)
-    }
-}
-
-fn is_same(one: &Document, other: &Document) -> bool {
-    let [first_ms, second_ms] = [one, other].map(|document| document.expires_ms.unwrap_or(u64::MAX));
-    (&one.body, one.flags) == (&other.body, other.flags) && first_ms.abs_diff(second_ms) < EXPIRY_TOLERANCE_MS
-}
-
-/// Fails unless every collection that was asked for is in the backup, and can take its documents.
-fn check_collections(
-    map: &ClusterMap,
-    plan: &Plan,
-    options: &Options<'_>,
-    saved: &BTreeMap<String, Items>,
+/// Compares the changed documents with the live ones, and visits each.
+pub async fn compare(
+    client: &BackupClient,
+    preview: &Preview,
+    mut visit: impl FnMut(&Difference) -> Result<()>,
 ) -> Result<()> {
-    if let Some(name) = options.collections.iter().find(|&&name| !saved.contains_key(name)) {
-        let names = Vec::from_iter(plan.cut.collections.iter().map(|collection| &collection.name));
-        bail!("the backup of that time has no collection {name:?}, only {names:?}; nothing was changed");
+    let mut histories = preview.histories.entries();
+    loop {
+        let mut slice = live::next_slice(&mut histories)?;
+        if slice.is_empty() {
+            return Ok(());
+        }
+        while !slice.is_empty() {
+            Box::pin(live::differences(client, preview, &mut slice))
+                .await?
+                .iter()
+                .try_for_each(&mut visit)?;
+        }
     }
-    for (name, items) in saved {
-        let problem = match (map.collection(name), items.keys().next()) {
-            (None, Some(_)) => "has been deleted",
-            (Some(info), _) if map.restore_of(info.id).is_some() => "is being restored",
-            (Some(info), Some(sort)) if info.sort_key != sort.is_some() => {
-                "was created again with other keys"
+}
+
+fn check(map: &ClusterMap, options: &Options<'_>) -> Result<()> {
+    ensure!(
+        options.id.is_some() || options.until_ms.is_some(),
+        "give a partition, or the end of the interval"
+    );
+    ensure!(
+        options.id.is_none_or(|id| (1..=ID_BYTES_MAX).contains(&id.len())),
+        "an id has 1 to {ID_BYTES_MAX} bytes"
+    );
+    options.fields.iter().try_for_each(|field| path::validate(field, "--fields"))?;
+    ensure!(map.standby().is_none(), "this cluster is a standby; run `borough standby promote` first");
+    ensure!(
+        map.has(Feature::PartitionRestore),
+        "restoring in place needs data format {}; nothing was changed\nhint: run `borough cluster upgrade`",
+        Feature::PartitionRestore.format()
+    );
+    Ok(())
+}
+
+/// The plans for the start and the end of the interval.
+async fn plans(
+    client: &BackupClient,
+    storage: &Storage,
+    options: &Options<'_>,
+    (point, until_ms): (Point, Option<u64>),
+    observer: Observer<'_>,
+) -> Result<(Box<Plan>, Option<Box<Plan>>)> {
+    let scope = options.id.map_or(Scope::Collection, Scope::Partition);
+    let start = Box::new(Box::pin(point::plan(client, storage, point, scope, observer)).await?);
+    start.check_pin(options.pin)?;
+    let mut end = None;
+    if let Some(until_ms) = until_ms {
+        let [first, last] = [start.cut.time_ms, until_ms].map(format_time);
+        ensure!(start.cut.time_ms < until_ms, "--until {last} is not after {first}; nothing was changed");
+        // Its notice would call this the state that is restored.
+        let quiet = |event| {
+            if !matches!(event, Event::Notice(_)) {
+                observer(event);
             }
-            _ => continue,
         };
+        end = Some(Box::new(
+            Box::pin(point::plan(client, storage, Point::Moment(until_ms), scope, &quiet)).await?,
+        ));
+    }
+    for plan in end.iter().chain([&start]) {
+        if let Some(between) = &plan.between {
+            between.doubt(plan.cut.number, |name| options.includes(name), observer);
+        }
+    }
+    Ok((start, end))
+}
+
+/// Drops the histories whose collections cannot be written, and adds those collections to `uncompared` if they have lost
+/// documents. Fails if no changed document has one of the `chosen` fields, which is then probably misspelled.
+fn writable(
+    found: Spill<History>,
+    targets: &[Target],
+    chosen: &[String],
+    uncompared: &mut BTreeSet<u32>,
+) -> Result<Spill<History>> {
+    let (mut histories, mut unseen, mut has_changes) = (Spill::default(), Vec::from_iter(chosen), false);
+    for history in found.entries() {
+        let history = history?;
+        let Some(target) = targets.get(history.target as usize) else { continue };
+        if history.is_change() {
+            let states = || history.before.iter().chain(&history.after);
+            unseen.retain(|field| states().all(|state| fields::values(&state.body, field).is_empty()));
+            has_changes = true;
+        }
+        if target.obstacle.is_none() {
+            histories.push(&history)?;
+        } else if history.is_change() && (history.before.is_some() || target.live.is_some()) {
+            uncompared.insert(history.target);
+        }
+    }
+    if let Some(field) = unseen.first().filter(|_| has_changes) {
         bail!(
-            "collection {name} {problem}; nothing was changed\nhint: first restore all of it, without --partition, or \
-             choose the other collections with --collection"
+            "no document that changed in the interval has the field {field}; nothing was changed\nhint: to see those \
+             documents, leave out --fields and add --dry-run --documents"
         );
     }
-    Ok(())
+    Ok(histories)
 }

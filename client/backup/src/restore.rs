@@ -2,14 +2,14 @@
 //! indexes, checks the references, and opens the collections and their subscriptions. Every step can be repeated, and
 //! the cluster keeps the progress.
 
-mod choice;
+pub(crate) mod choice;
 mod definitions;
 mod erased;
 pub(crate) mod install;
 mod outcome;
 pub(crate) mod point;
 mod references;
-mod running;
+pub(crate) mod running;
 mod shards;
 mod subscriptions;
 pub(crate) mod versions;
@@ -140,8 +140,8 @@ impl Job<'_> {
         let is_new = unfinished.is_none();
         let mut erasures;
         let (name, started_ms) = if let Some(Unfinished { name, started_ms }) = unfinished {
-            self.with_lease(&name, Box::pin(self.verify())).await?;
-            erasures = self.with_lease(&name, Box::pin(self.find_erasures())).await?;
+            running::with_lease(self.client, &name, Box::pin(self.verify())).await?;
+            erasures = running::with_lease(self.client, &name, Box::pin(self.find_erasures())).await?;
             (name, started_ms)
         } else {
             let bytes = Box::pin(self.verify()).await?;
@@ -152,8 +152,8 @@ impl Job<'_> {
         };
         let begin = Box::pin(self.prepare(is_new)).await?;
         let fill = Box::pin(self.begin_and_fill(&name, begin, started_ms, &mut erasures));
-        let restore = self.with_lease(&name, fill).await?;
-        self.lease(&name, Duration::ZERO).await;
+        let restore = running::with_lease(self.client, &name, fill).await?;
+        running::lease(self.client, &name, Duration::ZERO).await;
         Box::pin(self.report(&restore, &erasures))
             .await
             .context("the restore has finished, but its result was not checked")

@@ -7,7 +7,7 @@ use std::time::Duration;
 use borough_backup::Part;
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::COLLECTION_NAME_BYTES_MAX;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
 use super::time::{duration, instant};
 use super::{CertDir, Target};
@@ -100,11 +100,13 @@ pub struct BackupArgs {
 /// shards. A collection is unavailable until it is restored. If interrupted, run the same command again.
 /// Exits with 1 and lists what is not back, unless everything is.
 ///
-/// With --partition, it instead puts one id's documents back by ordinary writes, while the cluster keeps serving. It
+/// With --until or --partition, it instead restores in place by ordinary writes, while the cluster keeps serving. It
 /// shows what would change, and asks first.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  borough restore --from /var/backups/borough --partition acme --at '10m ago'"
+    after_help = "Example:\n  borough restore --from /var/backups/borough --partition acme --at '10m ago'",
+    group = ArgGroup::new("in_place").args(["partition", "until"]).multiple(true),
+    group = ArgGroup::new("start").args(["at", "cut"]).multiple(true)
 )]
 pub struct RestoreArgs {
     #[command(flatten)]
@@ -116,6 +118,16 @@ pub struct RestoreArgs {
     /// Unix time or '10m ago'. If it is after the last cut, an incremental backup is taken first
     #[arg(long, value_name = "TIME", value_parser = typed_time, conflicts_with = "cut")]
     pub at: Option<TypedTime>,
+    /// Undo only the changes between --at and this time, in place, and keep later ones
+    #[arg(long, value_name = "TIME", value_parser = typed_time, requires = "start")]
+    #[arg(conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub until: Option<TypedTime>,
+    /// With --until, undo only these fields, separated by commas. No document is created or deleted
+    #[arg(long, requires = "until", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub fields: Vec<String>,
+    /// Give up the unfinished restores in place, and leave their documents as they are
+    #[arg(long, conflicts_with_all = ["partition", "until", "fields", "at", "cut", "collection", "replace", "dry_run"])]
+    pub abandon: bool,
     /// Always refused, with the flags to use instead
     #[arg(long, hide = true, value_parser = removed_time)]
     pub time: Option<u64>,
@@ -125,19 +137,19 @@ pub struct RestoreArgs {
     /// Put this id's documents back in place, and change nothing else
     #[arg(long, value_name = "ID", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
     pub partition: Option<String>,
-    /// Only show what restoring the partition would change
-    #[arg(long, requires = "partition", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    /// Only show what a restore in place would change
+    #[arg(long, requires = "in_place", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
     pub dry_run: bool,
     /// In a dry run, print each document as it is and as it would be, as JSON lines
     #[arg(long, requires = "dry_run", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
     pub documents: bool,
-    /// Restore the partition without asking
-    #[arg(long, short, requires = "partition")]
+    /// Restore in place without asking
+    #[arg(long, short)]
     pub yes: bool,
     /// Also restore the data that was erased after that point, which is otherwise left out
     #[arg(long)]
     pub even_if_erased: bool,
-    /// Restore only this collection. With --partition, separate several by commas
+    /// Restore only this collection. With --partition or --until, separate several by commas
     #[arg(long, value_name = "NAME")]
     pub collection: Option<String>,
     /// Restore the collection under this name

@@ -174,8 +174,11 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     let mut options = RestoreOptions::default();
     options.point =
         args.cut.map(Point::Cut).or(args.at.as_ref().map(|at| Point::Moment(at.time_ms))).unwrap_or_default();
-    if let Some(id) = &args.partition {
-        return Box::pin(partition::restore(&connection, &storage, id, options.point, &args, &output)).await;
+    if args.abandon {
+        return Box::pin(partition::abandon(&connection, &output)).await;
+    }
+    if args.partition.is_some() || args.until.is_some() {
+        return Box::pin(partition::restore(&connection, &storage, options.point, &args, &output)).await;
     }
     options.typed_time = args.at.as_ref().map(|at| at.text.clone());
     options.storage_flags = storage_flags(&args.source.bucket)?;

@@ -20,6 +20,7 @@ pub mod changes;
 #[doc(hidden)]
 pub mod engines;
 pub mod format;
+mod in_place;
 pub mod indexes;
 pub mod operations;
 #[doc(hidden)]

@@ -1,5 +1,6 @@
 //! Reads pages and changes for a backup from a shard that this node leads.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 
 use borough_proto::key::hash_id;
@@ -136,8 +137,13 @@ pub async fn changes(
     let (selection, origin) = (selection(leader, hashes), hash_id(leader.map().cluster_id()));
     let overtaken = page.records.iter().any(|change| change.erased_at > cut);
     let mut records = Vec::new();
+    // The units with several changes. The last one may continue on the next page.
+    let unfinished = page.records.last().filter(|last| !last.ends_unit);
+    let later = page.records.iter().filter(|change| change.position != change.unit);
+    let shared: HashSet<u64> = later.chain(unfinished).map(|change| change.unit).collect();
     for change in page.records {
-        let made = origin_of(&change, range);
+        let unit = if shared.contains(&change.unit) { change.unit } else { 0 };
+        let made = wire::ChangeOrigin { unit, ..origin_of(&change, range) };
         if wants_backlogs {
             let backlog = backlogs::change_of(&change).map_err(|error| unreadable(&error))?;
             records.extend(backlog.map(|backlog| with_origin(copy_of_backlog(backlog, origin), made)));
@@ -197,6 +203,7 @@ fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::Chang
         part: change.transaction.map(part),
         erased: change.kind() == ChangeKind::Erased,
         is_erasure: change.kind() == ChangeKind::Erasure,
+        unit: 0,
     }
 }
 

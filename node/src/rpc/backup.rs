@@ -27,6 +27,8 @@ const MAP_WAIT_MAX: Duration = Duration::from_secs(1);
 const READS_MAX: usize = 4;
 /// The timeout of a partition's scan or write, which must end before its call does.
 const DATA_TIMEOUT_MS: u32 = 8000;
+/// The largest reply to a read of documents by their keys.
+const READ_BYTES_MAX: u64 = 2 << 20;
 const OVERTAKEN: &str = "an erasure has changed this cut; run the backup again, or upgrade borough";
 
 /// Serves `borough.v1.Backup`.
@@ -86,7 +88,7 @@ impl BackupService {
             check_caller(map.wire(), format)?;
         }
         let _permit = match call {
-            Some(Call::Page(_) | Call::Changes(_)) => self.reads.acquire().await.ok(),
+            Some(Call::Page(_) | Call::Changes(_) | Call::Read(_)) => self.reads.acquire().await.ok(),
             _ => None,
         };
         match call {
@@ -169,6 +171,14 @@ impl BackupService {
                 self.paced(Box::pin(target::install(&leader()?, install, deadline))).await.map(done)
             }
             Some(Call::Raise(raise)) => target::raise(&leader()?, raise, deadline).await.map(done),
+            Some(Call::InPlaceRestores(_)) => {
+                let reply = self.ask_meta_leader(|| 0).await?;
+                Ok(wire::BackupReply {
+                    in_place_restores: self.node.catalog.shared().in_place_restores.clone(),
+                    ..reply
+                })
+            }
+            Some(Call::Read(read)) => self.serve_data(leader()?.id(), data_request::Op::Read(read)).await,
             Some(Call::Scan(scan)) => self.serve_data(leader()?.id(), data_request::Op::Scan(scan)).await,
             Some(Call::Write(wire::Units { units })) => {
                 let command = Some(wire::Command { units, knows_references: true, ..Default::default() });
@@ -190,6 +200,7 @@ impl BackupService {
             shard: shard.get(),
             epoch,
             timeout_ms: DATA_TIMEOUT_MS,
+            reply_bytes_max: matches!(op, data_request::Op::Read(_)).then_some(READ_BYTES_MAX),
             op: Some(op),
             ..Default::default()
         };
@@ -201,6 +212,12 @@ impl BackupService {
             }
             Some(data_reply::Result::Write(reply)) => {
                 Ok(wire::BackupReply { written: reply.units, ..Default::default() })
+            }
+            Some(data_reply::Result::Read(found)) => {
+                Ok(wire::BackupReply { found: Some(found), ..Default::default() })
+            }
+            Some(data_reply::Result::Fault(fault)) if fault.needs_bytes > 0 => {
+                Ok(wire::BackupReply::default())
             }
             Some(data_reply::Result::Fault(fault)) => Err(fault),
             _ => Err(Fault::new(FaultCode::OutcomeUnknown, "the node is stopping")),
@@ -266,6 +283,8 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
             | Call::IndexProgress(_)
             | Call::Install(_)
             | Call::Raise(_)
+            | Call::InPlaceRestores(_)
+            | Call::Read(_)
             | Call::Scan(_)
             | Call::Write(_),
         ) => false,

@@ -11,7 +11,9 @@ use borough_proto::wire::{self, OpStatus};
 use crate::log::Outcome;
 
 /// The kinds that format 5 lacks. Only the logs of a format with their feature can have them.
-const LATER_KINDS: [(&str, Feature); 6] = [
+const LATER_KINDS: [(&str, Feature); 8] = [
+    ("backup_change RecordCut", Feature::RestoredPages),
+    ("backup_change RecordInPlace", Feature::RecordedRestores),
     ("catalog_command Batch", Feature::CatalogBatches),
     ("catalog_command Revival", Feature::Revival),
     ("refused by a reference", Feature::References),
@@ -132,7 +134,7 @@ impl Kinds {
         if let Some(Change::Backup(change)) = &command.change {
             variant!(self, change.action, backup_change::Action:
                 Lease StartChain RenewChain BeginRestore FinishRestore BeginRound AdvanceStandby ForcePromotion
-                BuildIndexes RecordCut);
+                BuildIndexes RecordCut RecordInPlace);
         } else if let Some(Change::Subscription(change)) = &command.change {
             variant!(self, change.action, subscription_change::Action: Put Seek Delete);
         } else if let Some(Change::Security(change)) = &command.change {

@@ -4,6 +4,7 @@
 //! gzip, but would add a C library.
 
 use std::io::{Read as _, Write as _};
+use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::key::hash_id;
@@ -48,16 +49,22 @@ impl DataFile {
         self.name.contains(RESTORED)
     }
 
-    /// Whether the file may hold a document with this hash. Its name can rule that out in two ways: by the `FIRST-LAST`
-    /// range of a page, and by the `LOW_HIGH` digits of a file that has reached its target size.
+    /// Whether the file may hold a document with this hash.
     pub(crate) fn may_hold(&self, hash: u64) -> bool {
-        let excludes = |part: &str, separator: char, value: u64| {
+        self.hashes().contains(&hash)
+    }
+
+    /// The hashes of the documents that the file may hold. Its name can limit them in two ways: by the `FIRST-LAST` range
+    /// of a page, and by the `LOW_HIGH` digits of a file that has reached its target size.
+    pub(crate) fn hashes(&self) -> RangeInclusive<u64> {
+        let bounds = |part: &str, separator: char, hidden: u32| {
             let (low, high) = part.split_once(separator)?;
-            Some(value < u64::from_str_radix(low, 16).ok()? || value > u64::from_str_radix(high, 16).ok()?)
+            let (low, high) = (u64::from_str_radix(low, 16).ok()?, u64::from_str_radix(high, 16).ok()?);
+            Some((low << hidden, (high << hidden) | ((1 << hidden) - 1)))
         };
-        let mut parts = self.name.rsplit('/').take(1).flat_map(|name| name.split('.'));
-        !parts
-            .any(|part| excludes(part, '-', hash).or(excludes(part, '_', hash >> HIDDEN_BITS)) == Some(true))
+        let parts = self.name.rsplit('/').take(1).flat_map(|name| name.split('.'));
+        let limits = parts.filter_map(|part| bounds(part, '-', 0).or(bounds(part, '_', HIDDEN_BITS)));
+        limits.fold(0..=u64::MAX, |all, (low, high)| low.max(*all.start())..=high.min(*all.end()))
     }
 
     pub(crate) fn check_size(&self, size: Option<u64>) -> Result<(), Damage> {

@@ -24,14 +24,13 @@ pub async fn check(
     client: &BackupClient,
     storage: &Storage,
     plan: &Plan,
+    id: &str,
     options: &Options<'_>,
     observer: Observer<'_>,
 ) -> Result<u64> {
-    let mut search = Search::new(storage, options.id, plan.cut.time_ms, plan.cut.number + 1);
-    search.erased_ms = plan
-        .between
-        .as_ref()
-        .and_then(|between| between.moment.later_erasures.get(&hash_id(options.id)).copied());
+    let mut search = Search::new(storage, id, plan.cut.time_ms, plan.cut.number + 1);
+    search.erased_ms =
+        plan.between.as_ref().and_then(|between| between.moment.later_erasures.get(&hash_id(id)).copied());
     let has_reached_now = search.reach_now(client).await;
     if let Some(erased) = search.erasure() {
         ensure!(options.even_if_erased, "{erased}; {REFUSAL}");
@@ -46,8 +45,10 @@ pub async fn check(
 
 /// Fails if the id has been erased since the preview, for example while the operator was reading it.
 pub async fn check_erasure_again(client: &BackupClient, storage: &Storage, preview: &Preview) -> Result<()> {
-    let Some(next_cut) = preview.unsearched_cut else { return Ok(()) };
-    let mut search = Search::new(storage, &preview.partition, preview.time_ms, next_cut);
+    let Some((next_cut, id)) = preview.unsearched_cut.zip(preview.partition.as_deref()) else {
+        return Ok(());
+    };
+    let mut search = Search::new(storage, id, preview.time_ms, next_cut);
     search.reach_now(client).await;
     search.erasure().map_or(Ok(()), |erased| bail!("{erased}; {REFUSAL}"))
 }

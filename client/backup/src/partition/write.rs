@@ -1,20 +1,24 @@
-//! Writes the differences of a preview, and finds out which of them were refused.
+//! Writes the differences, and reports the documents that are not back.
 //!
-//! The writes are sent in batches, in the order that `order` chooses. A refusal does not stop the others. Refused
-//! writes are tried again for as long as some of them succeed, and the rest are reported as [`Skipped`].
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The histories are taken a slice at a time, whose writes are sent in the order that `order` chooses. A document that
+//! has changed since it was read is compared again at once. A refused write does not stop the others. It is tried again
+//! after all of them, for as long as some succeed, because it may have needed a document of a later slice, or room in a
+//! quota.
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_OPS_MAX};
+use borough_proto::limits::TRANSACTION_OPS_MAX;
 use borough_proto::problem::FullProblem;
 use borough_proto::wire::{self, Document, OpStatus, op::Action};
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 
+use super::history::History;
+use super::live::{self, PARALLEL_CALLS};
 use super::order::{self, Group};
-use super::{Difference, Preview, is_same, read};
+use super::spill::Spill;
+use super::{Difference, Preview, resume};
 use crate::{BackupOptions, Event, Observer, Phase, Storage, Worker};
 
 /// A batch ends before the group that would take it past this.
@@ -22,14 +26,29 @@ const BATCH_BYTES: usize = 256 << 10;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 const GROUP_TOO_LARGE: &str =
     "it is in a cycle of references or unique values that is too large for one transaction";
+/// How often a document is read again because it has changed, before it counts as refused.
+const ATTEMPTS_MAX: usize = 100;
+const KEEPS_CHANGING: &str = "it keeps changing";
 
-/// A document that was not restored, because its write was refused.
+/// A document that is not wholly back.
 #[derive(Debug, Serialize)]
-pub struct Skipped {
+pub struct Unrestored {
     pub collection: String,
+    pub id: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sort: Option<String>,
     pub reason: String,
+    /// Its write was refused. Otherwise a later change was kept.
+    #[serde(skip)]
+    pub is_skipped: bool,
+}
+
+impl Difference {
+    /// The document's entry in the list of what is kept, if it has one.
+    pub fn unrestored(&self) -> Option<Unrestored> {
+        let (reason, wire::DocumentKey { id, sort, .. }) = (self.kept.clone()?, self.key.clone());
+        Some(Unrestored { collection: self.collection.clone(), id, sort, reason, is_skipped: false })
+    }
 }
 
 /// Takes a cut before the preview's documents are overwritten. Returns the time to restore in order to undo that, or
@@ -40,28 +59,123 @@ pub async fn save(
     preview: &Preview,
     observer: Observer<'_>,
 ) -> Option<u64> {
-    let mut collections = Vec::from_iter(preview.differences.iter().map(|one| one.key.collection));
-    collections.dedup();
+    let written = preview
+        .targets
+        .iter()
+        .filter(|one| preview.collections.get(&one.name).is_some_and(|counts| counts.writes() > 0));
+    let collections = Vec::from_iter(written.flat_map(|target| &target.live).map(|info| info.id));
     Box::pin(Worker::new(client, storage, BackupOptions::default(), observer).cover(&collections)).await.ok()
 }
 
-/// Writes the differences, and returns the documents that were not restored.
-pub async fn apply(client: &BackupClient, preview: &Preview, observer: Observer<'_>) -> Result<Vec<Skipped>> {
-    let (map, id) = (client.map().await?, preview.partition.as_str());
-    let mut left = Vec::from_iter(&preview.differences);
-    // Refused writes are tried again, because one that exceeded a quota may fit after the others.
+/// Writes the differences, and returns the number of written documents. `report` gets each that is not wholly back.
+pub async fn apply(
+    client: &BackupClient,
+    preview: &Preview,
+    observer: Observer<'_>,
+    report: impl FnMut(Unrestored),
+) -> Result<u64> {
+    resume::run(client, preview, observer, Box::pin(write_all(client, preview, observer, report))).await
+}
+
+async fn write_all(
+    client: &BackupClient,
+    preview: &Preview,
+    observer: Observer<'_>,
+    mut report: impl FnMut(Unrestored),
+) -> Result<u64> {
+    let (mut written, mut left) = (0, None::<Spill<History>>);
     loop {
-        let batches = Vec::from_iter(order::rounds(&map.wire().indexes, &left).into_iter().flat_map(batches));
-        observer(Event::Phase(Phase::Restore, batches.len()));
-        let mut refused = Vec::new();
-        for batch in batches {
-            refused.extend(Box::pin(write(client, &map, id, batch)).await?);
-            observer(Event::Step);
+        let mut pass = Pass { client, preview, observer, written: 0, refused: Spill::default() };
+        let histories = left.as_ref().unwrap_or(&preview.histories);
+        Box::pin(pass.run(histories, &mut report)).await?;
+        written += pass.written;
+        if pass.refused.count() > 0 && pass.refused.count() < histories.count() {
+            left = Some(pass.refused);
+            continue;
         }
-        if refused.is_empty() || refused.len() == left.len() {
-            return Box::pin(still_different(client, id, refused)).await;
+        for history in pass.refused.entries() {
+            let history = history?;
+            let collection = live::locate(preview, &history)?.0.to_owned();
+            let History { id, sort, refusal: reason, .. } = history;
+            report(Unrestored { collection, id, sort, reason, is_skipped: true });
         }
-        left = refused.into_iter().map(|(one, _)| one).collect();
+        return Ok(written);
+    }
+}
+
+/// What became of a write.
+#[derive(Clone)]
+enum Outcome {
+    Written,
+    /// The document is not as it was read. That may be the write's own doing, if it was repeated after a lost reply.
+    Changed,
+    Refused(String),
+}
+
+/// One attempt at each of a list of histories.
+struct Pass<'a> {
+    client: &'a BackupClient,
+    preview: &'a Preview,
+    observer: Observer<'a>,
+    written: u64,
+    refused: Spill<History>,
+}
+
+impl Pass<'_> {
+    async fn run(&mut self, histories: &Spill<History>, report: &mut impl FnMut(Unrestored)) -> Result<()> {
+        (self.observer)(Event::Phase(Phase::Restore, histories.count() as usize));
+        let mut histories = histories.entries();
+        loop {
+            let mut slice = live::next_slice(&mut histories)?;
+            let count = slice.len();
+            if count == 0 {
+                return Ok(());
+            }
+            for _ in 0..ATTEMPTS_MAX {
+                let mut changed = Vec::new();
+                while !slice.is_empty() {
+                    let differences =
+                        Box::pin(live::differences(self.client, self.preview, &mut slice)).await?;
+                    Box::pin(self.write(&differences, &mut changed, report)).await?;
+                }
+                slice = changed;
+            }
+            for history in slice {
+                self.refused.push(&History { refusal: KEEPS_CHANGING.to_owned(), ..history })?;
+            }
+            (0..count).for_each(|_| (self.observer)(Event::Step));
+        }
+    }
+
+    /// Adds the documents that have to be read again to `changed`.
+    async fn write(
+        &mut self,
+        differences: &[Difference],
+        changed: &mut Vec<History>,
+        report: &mut impl FnMut(Unrestored),
+    ) -> Result<()> {
+        let (client, map) = (self.client, &*self.client.map().await?);
+        let (writes, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.is_write());
+        others.into_iter().filter_map(Difference::unrestored).for_each(&mut *report);
+        for round in order::rounds(&map.wire().indexes, &writes) {
+            let batches = live::batches(map, round, BATCH_BYTES, describe);
+            let sent = Vec::from_iter(batches.iter().map(|batch| Box::pin(send(client, map, batch))));
+            let outcomes: Vec<_> =
+                futures::stream::iter(sent).buffered(PARALLEL_CALLS).boxed().try_collect().await?;
+            for (one, outcome) in batches.iter().flatten().flatten().zip(outcomes.into_iter().flatten()) {
+                match outcome {
+                    Outcome::Written => {
+                        self.written += 1;
+                        one.unrestored().into_iter().for_each(&mut *report);
+                    }
+                    Outcome::Changed => changed.push(one.history.clone()),
+                    Outcome::Refused(refusal) => {
+                        self.refused.push(&History { refusal, ..one.history.clone() })?
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 }
 
@@ -69,51 +183,44 @@ fn bytes(group: &Group<'_>) -> usize {
     group.iter().flat_map(|one| &one.wanted).map(|document| document.body.len()).sum()
 }
 
-/// Divides a round into batches. A group of several writes is a transaction, and gets a batch of its own.
-fn batches(round: Vec<Group<'_>>) -> Vec<Vec<Group<'_>>> {
-    let (mut batches, mut total) = (Vec::<Vec<_>>::new(), 0);
-    for group in round {
-        let size = if group.len() > 1 { BATCH_BYTES + 1 } else { bytes(&group) };
-        total += size;
-        match batches.last_mut() {
-            Some(batch) if total <= BATCH_BYTES && batch.len() < BATCH_ITEMS_MAX => batch.push(group),
-            _ => {
-                batches.push(vec![group]);
-                total = size;
-            }
-        }
-    }
-    batches
+/// A group's first id, and its share of a batch. A group of several writes is a transaction, and gets a batch of its own.
+fn describe<'g>(group: &'g Group<'_>) -> (&'g str, usize) {
+    let id = group.first().map_or("", |one| one.key.id.as_str());
+    (id, if group.len() > 1 { BATCH_BYTES + 1 } else { bytes(group) })
 }
 
-type Refusal<'d> = (&'d Difference, String);
-
-async fn write<'d>(
-    client: &BackupClient,
-    map: &ClusterMap,
-    id: &str,
-    batch: Vec<Group<'d>>,
-) -> Result<Vec<Refusal<'d>>> {
-    let all = batch.iter().flatten().copied();
+/// Returns an outcome for each write of the batch.
+async fn send(client: &BackupClient, map: &ClusterMap, batch: &[Group<'_>]) -> Result<Vec<Outcome>> {
+    let all = |outcome| vec![outcome; batch.iter().map(Vec::len).sum()];
     if batch.iter().any(|group| group.len() > TRANSACTION_OPS_MAX || bytes(group) > GROUP_BYTES_MAX) {
-        return Ok(all.map(|one| (one, GROUP_TOO_LARGE.to_owned())).collect());
+        return Ok(all(Outcome::Refused(GROUP_TOO_LARGE.to_owned())));
     }
     let unit =
         |group: &Group<'_>| wire::Unit { ops: group.iter().copied().map(op).collect(), ..Default::default() };
-    match client.write_partition(id, batch.iter().map(unit).collect()).await {
-        Ok(replies) => {
-            let outcomes = all.zip(replies.iter().flat_map(|unit| &unit.ops));
-            Ok(outcomes
-                .filter(|(_, reply)| !reply.succeeded())
-                .map(|(one, reply)| (one, reason(reply, map)))
-                .collect())
-        }
-        Err(BackupError::Refused(reason)) => Ok(all.map(|one| (one, reason.clone())).collect()),
-        Err(error) => Err(error.into()),
+    let units = batch.iter().map(unit).collect();
+    let replies = match client.write_documents(units).await {
+        Ok(replies) => replies,
+        Err(BackupError::Split) => return Ok(all(Outcome::Changed)),
+        Err(BackupError::Refused(reason)) => return Ok(all(Outcome::Refused(reason))),
+        Err(error) => return Err(error.into()),
+    };
+    let mut outcomes = Vec::new();
+    for unit in &replies {
+        let is_changed = unit.ops.iter().any(|reply| {
+            use OpStatus::{Blocked, Exists, NotFound, PreconditionFailed};
+            matches!(reply.status(), Exists | PreconditionFailed | NotFound | Blocked)
+        });
+        outcomes.extend(unit.ops.iter().map(|reply| match reply.succeeded() {
+            true => Outcome::Written,
+            false if is_changed => Outcome::Changed,
+            false => Outcome::Refused(reason(reply, map)),
+        }));
     }
+    let is_complete = outcomes.len() == batch.iter().map(Vec::len).sum::<usize>();
+    Ok(if is_complete { outcomes } else { all(Outcome::Changed) })
 }
 
-/// The write that restores a document, on condition that it is still as the preview saw it.
+/// The write that restores a document, on condition that it is still as it was read.
 fn op(difference: &Difference) -> wire::Op {
     let wire::DocumentKey { collection, id, sort } = difference.key.clone();
     let if_match = Vec::from_iter(difference.live.as_ref().map(|live| live.version));
@@ -134,9 +241,6 @@ fn op(difference: &Difference) -> wire::Op {
 
 fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
     let text = match reply.status() {
-        OpStatus::Exists | OpStatus::PreconditionFailed | OpStatus::NotFound => {
-            "it has changed since the preview"
-        }
         OpStatus::Aborted => "it can only be written together with a document that was refused",
         OpStatus::CollectionFull => "its collection has reached its quota",
         OpStatus::PartitionFull => "its partition has reached its quota",
@@ -144,31 +248,4 @@ fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
         other => other.as_str_name(),
     };
     FullProblem::of_reply(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
-}
-
-/// Drops the refusals whose documents already match the backup. A write that was repeated after a lost reply is refused
-/// because of its own first attempt.
-async fn still_different(client: &BackupClient, id: &str, refused: Vec<Refusal<'_>>) -> Result<Vec<Skipped>> {
-    let by_key: BTreeMap<_, _> = refused.into_iter().map(|(one, reason)| (&one.key, (one, reason))).collect();
-    let mut is_right = BTreeMap::new();
-    for collection in BTreeSet::from_iter(by_key.keys().map(|key| key.collection)) {
-        let compare = |live: Document| {
-            let key = wire::DocumentKey { collection, id: id.to_owned(), sort: live.sort.clone() };
-            if let Some((one, _)) = by_key.get(&key) {
-                is_right.insert(key, one.wanted.as_ref().is_some_and(|wanted| is_same(wanted, &live)));
-            }
-            Ok(())
-        };
-        read::live(client, collection, id, compare).await?;
-    }
-    let wrong = by_key
-        .into_values()
-        .filter(|(one, _)| !is_right.get(&one.key).copied().unwrap_or(one.wanted.is_none()));
-    Ok(wrong
-        .map(|(one, reason)| Skipped {
-            collection: one.collection.clone(),
-            sort: one.key.sort.clone(),
-            reason,
-        })
-        .collect())
 }

@@ -96,7 +96,7 @@ pub(super) fn name(storage: &Storage, options: &RestoreOptions, plan: &Plan, sta
 }
 
 /// As a shell needs it.
-fn quoted(word: &str) -> String {
+pub(crate) fn quoted(word: &str) -> String {
     if word.chars().all(|one| one.is_ascii_alphanumeric() || "-_./:=".contains(one)) {
         return word.to_owned();
     }

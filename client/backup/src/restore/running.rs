@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
+use borough_proto::exchange::backup::BackupClient;
 use tokio::time::{sleep, timeout};
 
 use super::{Job, fingerprint};
@@ -41,29 +42,33 @@ impl Job<'_> {
         }
         result
     }
+}
 
-    /// Runs `work` under the lease of the restore `name`. The lease outlasts it, unless it fails.
-    pub(super) async fn with_lease<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        self.lease(name, LEASE_TTL).await;
-        let mut work = Box::pin(work);
-        let result = loop {
-            let renew = async {
-                sleep(RENEW_EVERY).await;
-                self.lease(name, LEASE_TTL).await;
-            };
-            tokio::select! {
-                result = &mut work => break result,
-                () = renew => {}
-            }
+/// Runs `work` under the lease of the restore `name`. The lease outlasts it, unless it fails.
+pub(crate) async fn with_lease<T>(
+    client: &BackupClient,
+    name: &str,
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    lease(client, name, LEASE_TTL).await;
+    let mut work = Box::pin(work);
+    let result = loop {
+        let renew = async {
+            sleep(RENEW_EVERY).await;
+            lease(client, name, LEASE_TTL).await;
         };
-        if result.is_err() {
-            self.lease(name, Duration::ZERO).await;
+        tokio::select! {
+            result = &mut work => break result,
+            () = renew => {}
         }
-        result
+    };
+    if result.is_err() {
+        lease(client, name, Duration::ZERO).await;
     }
+    result
+}
 
-    /// All commands are the same holder, so that a repeated one need not wait for the lease of a killed one.
-    pub(super) async fn lease(&self, name: &str, ttl: Duration) {
-        drop(timeout(RENEW_EVERY, Box::pin(self.client.lease(name, "restore", ttl))).await);
-    }
+/// All commands are the same holder, so that a repeated one need not wait for the lease of a killed one.
+pub(crate) async fn lease(client: &BackupClient, name: &str, ttl: Duration) {
+    drop(timeout(RENEW_EVERY, Box::pin(client.lease(name, "restore", ttl))).await);
 }

@@ -1,7 +1,7 @@
-//! `borough restore --partition`: shows the preview, asks, and reports what was not restored.
+//! `borough restore` with `--partition` or `--until`: shows the preview, asks, and reports what was not restored.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::partition::{self, Counts, Difference, Options, Preview};
+use borough_backup::partition::{self, Counts, Difference, Options, Preview, Unrestored};
 use borough_backup::{Connection, Event, Point, Storage};
 use borough_proto::document::present;
 use borough_proto::http_api::format_time;
@@ -12,84 +12,197 @@ use serde_json::value::RawValue;
 
 use super::output::{Output, counted, print_event};
 use crate::cli::{Expiry, RestoreArgs};
+use crate::commands::data::query::paths;
 use crate::exit::warn;
 use crate::terminal;
+
+/// The partial transactions that are named, except in a dry run and in JSON.
+const TRANSACTIONS_MAX: usize = 20;
+
+pub async fn abandon(connection: &Connection, output: &Output) -> Result<()> {
+    let commands = Box::pin(partition::abandon(&connection.client)).await?;
+    ensure!(
+        !commands.is_empty(),
+        "no restore in place is unfinished\nhint: to abandon a restore of whole collections, delete them"
+    );
+    commands.iter().try_for_each(|command| {
+        output.result("abandoned", &json!({"command": command}), &format!("abandoned `{command}`"))
+    })
+}
 
 pub async fn restore(
     connection: &Connection,
     storage: &Storage,
-    id: &str,
     point: Point,
     args: &RestoreArgs,
     output: &Output,
 ) -> Result<()> {
     let options = Options {
-        id,
+        id: args.partition.as_deref(),
         point,
+        until_ms: args.until.as_ref().map(|until| until.time_ms),
         collections: args.collection.iter().flat_map(|names| names.split(',')).map(str::trim).collect(),
+        fields: args.fields.iter().map(String::as_str).flat_map(paths).collect(),
         remaining_expiry: args.expiry == Expiry::Remaining,
         pin: args.pin.as_deref(),
         even_if_erased: args.even_if_erased,
+        typed_time: args.at.as_ref().map(|at| at.text.as_str()),
+        typed_until: args.until.as_ref().map(|until| until.text.as_str()),
+        flags: super::storage_flags(&args.source.bucket)?,
     };
-    // With `--documents`, stdout must have nothing but JSON, so the text for people goes to stderr.
-    let only_documents = args.documents && !args.source.json;
+    let report = Report { output, only_documents: args.documents && !args.source.json };
     let observer = |event| match event {
-        Event::Cut(_) if only_documents => {}
+        Event::Cut(_) if report.only_documents => {}
         event => output.show(event),
     };
     let client = &connection.client;
     let preview = Box::pin(partition::preview(client, storage, &options, &observer)).await?;
     output.clear();
-    if args.documents {
-        preview.differences.iter().try_for_each(print_difference)?;
+    report.preview(&preview, if args.dry_run || args.source.json { usize::MAX } else { TRANSACTIONS_MAX })?;
+    let (mut kept, mut skipped) = (0, 0);
+    let mut list = |one: Unrestored| {
+        let (event, count) = if one.is_skipped { ("skipped", &mut skipped) } else { ("kept", &mut kept) };
+        *count += 1;
+        let document = partition::label(&one.collection, &one.id, one.sort.as_deref());
+        report.line(event, &one, &format!("{event} {document}: {}", one.reason));
+    };
+    let will_write = !args.dry_run && preview.writes() > 0;
+    if !will_write && (args.documents || preview.collections.values().any(|counts| counts.keep > 0)) {
+        let visit = |difference: &Difference| {
+            if args.documents && difference.is_write() {
+                print_difference(difference)?;
+            }
+            difference.unrestored().into_iter().for_each(&mut list);
+            Ok(())
+        };
+        Box::pin(partition::compare(client, &preview, visit)).await?;
     }
-    if only_documents {
-        output.notice(&describe(&preview));
-    } else {
-        output.result("preview", &preview, &describe(&preview))?;
+    if args.dry_run {
+        return conclude(0, 0, &preview);
     }
-    if args.dry_run || preview.differences.is_empty() {
-        return Ok(());
+    let (mut written, mut undo_time) = (0, None);
+    if will_write {
+        ensure!(
+            args.yes || terminal::is_interactive(),
+            "nothing was changed\nhint: to restore without a terminal, add --yes"
+        );
+        undo_time = partition::save(client, storage, &preview, &observer).await.map(format_time);
+        if undo_time.is_none() {
+            warn("these backups cannot undo this, unless you first run `borough backup run`");
+        }
+        ensure!(args.yes || terminal::confirm("Write these changes?")?, "nothing was changed");
+        Box::pin(partition::check_erasure_again(client, storage, &preview)).await?;
+        if let Some(time) = &undo_time {
+            let how = if args.until.is_some() {
+                "the present state can be restored"
+            } else {
+                "to undo this, restore the partition"
+            };
+            output.notice(&format!("{how} with --at {time}"));
+        }
+        let applied = Box::pin(partition::apply(client, &preview, &observer, list)).await;
+        written = applied.context("the documents are only partly restored; run the same command again")?;
+    }
+    let result = conclude(kept, skipped, &preview);
+    Box::pin(partition::finish(client, &preview, result.is_ok(), &observer)).await;
+    if will_write {
+        let id = args.partition.as_deref();
+        let fields = json!({"partition": id, "written": written, "kept": kept, "skipped": skipped, "undoTime": undo_time});
+        let whose = id.map(|id| format!(" of {id:?}")).unwrap_or_default();
+        report.line("restored", &fields, &format!("restored {}{whose}", counted(written, "document")));
+    }
+    result
+}
+
+/// Fails unless everything that was asked for is back.
+fn conclude(kept: u64, skipped: u64, preview: &Preview) -> Result<()> {
+    let (mut problems, mut hints) = (Vec::new(), Vec::new());
+    if kept > 0 {
+        problems.push(format!("kept later changes of {}", counted(kept, "document")));
+        hints.push("check the kept documents yourself");
+    }
+    if skipped > 0 {
+        problems.push(format!("skipped {}", counted(skipped, "document")));
+        hints.push("remove the causes of the skipped documents, and run the command again");
+        hints.extend(
+            preview.until.is_none().then_some("without --until, that also overwrites the newer writes"),
+        );
+    }
+    if !preview.uncompared.is_empty() {
+        problems
+            .push(format!("could not compare {}", counted(preview.uncompared.len() as u64, "collection")));
+        hints.push("to restore only the other collections, name them with --collection");
     }
     ensure!(
-        args.yes || terminal::is_interactive(),
-        "nothing was changed\nhint: to restore without a terminal, add --yes"
-    );
-    let undo_time = partition::save(client, storage, &preview, &observer).await.map(format_time);
-    if undo_time.is_none() {
-        warn("these backups cannot undo this, unless you first run `borough backup run --full`");
-    }
-    ensure!(args.yes || terminal::confirm("Write these changes?")?, "nothing was changed");
-    Box::pin(partition::check_erasure_again(client, storage, &preview)).await?;
-    if let Some(time) = &undo_time {
-        output.notice(&format!("to undo this, restore the partition with --at {time}"));
-    }
-    let skipped = Box::pin(partition::apply(client, &preview, &observer)).await;
-    let skipped = skipped.context("the partition is only partly restored; run the command again")?;
-    for one in &skipped {
-        let key = one.sort.as_deref().unwrap_or(id);
-        output.result("skipped", one, &format!("skipped {} {key:?}: {}", one.collection, one.reason))?;
-    }
-    let written = (preview.differences.len() - skipped.len()) as u64;
-    let fields =
-        json!({"partition": id, "written": written, "skipped": skipped.len(), "undoTime": undo_time});
-    output.result("restored", &fields, &format!("restored {} of {id:?}", counted(written, "document")))?;
-    ensure!(
-        skipped.is_empty(),
-        "skipped {}\nhint: remove the causes and run the command again, which also overwrites the newer writes",
-        counted(skipped.len() as u64, "document")
+        problems.is_empty(),
+        "not everything is as it was: {}\nhint: {}",
+        problems.join(", "),
+        hints.join("; ")
     );
     Ok(())
 }
 
-fn describe(preview: &Preview) -> String {
-    let (id, time) = (&preview.partition, format_time(preview.time_ms));
-    if preview.differences.is_empty() {
-        return format!("nothing to restore: {id:?} is as it was at {time}");
+struct Report<'a> {
+    output: &'a Output,
+    /// With `--documents`, stdout must have nothing but JSON, so the text for people goes to stderr.
+    only_documents: bool,
+}
+
+impl Report<'_> {
+    /// A closed stdout neither stops the restore halfway nor hides its result.
+    fn line(&self, event: &str, fields: &impl Serialize, text: &str) {
+        if self.only_documents {
+            self.output.notice(text);
+        } else {
+            drop(self.output.result(event, fields, text));
+        }
     }
-    let mut text = format!("to put {id:?} back to {time}:");
-    for (name, Counts { add, change, delete }) in &preview.collections {
+
+    fn preview(&self, preview: &Preview, transactions_max: usize) -> Result<()> {
+        self.line("preview", preview, &describe(preview));
+        let mut transactions = preview.partial_transactions().filter(|_| preview.writes() > 0);
+        for one in transactions.by_ref().take(transactions_max) {
+            let one = one?;
+            let (time, undone, stays) = (format_time(one.time_ms), &one.undone, &one.stays);
+            let text =
+                format!("  transaction of {time} is undone only in part: {undone} goes back, {stays} stays");
+            self.line("transaction", &one, &text);
+        }
+        if let more @ 1.. = transactions.count() {
+            self.line("transactions", &json!({}), &format!("  and {more} more, which --dry-run lists"));
+        }
+        for message in &preview.uncompared {
+            self.line("uncompared", &json!({"message": message}), &format!("not compared: {message}"));
+        }
+        Ok(())
+    }
+}
+
+fn describe(preview: &Preview) -> String {
+    let (id, time) = (preview.partition.as_deref(), format_time(preview.time_ms));
+    let changes = preview.until.as_ref().map(|until| {
+        let whose = id.map(|id| format!(" of {id:?}")).unwrap_or_default();
+        format!("changes{whose} from {time} to {until}")
+    });
+    let id = id.unwrap_or_default();
+    let mut text = match changes {
+        _ if preview.collections.is_empty() && !preview.uncompared.is_empty() => {
+            "no differences in the collections that could be compared".to_owned()
+        }
+        Some(changes) if preview.collections.is_empty() => {
+            format!("nothing to restore: no {changes} are left to undo")
+        }
+        None if preview.collections.is_empty() => {
+            format!("nothing to restore: {id:?} is as it was at {time}")
+        }
+        Some(changes) => format!("to undo the {changes}:"),
+        None => format!("to put {id:?} back to {time}:"),
+    };
+    for (name, Counts { add, change, delete, keep }) in &preview.collections {
         text += &format!("\n  {name}: add {add}, change {change}, delete {delete}");
+        if *keep > 0 {
+            text += &format!(", keep {keep}");
+        }
     }
     for (name, &events) in &preview.subscriptions {
         text += &format!("\n  subscription {name} gets {}", counted(events, "event"));
@@ -113,7 +226,7 @@ fn print_difference(difference: &Difference) -> Result<()> {
         let body = present(id, sort.as_deref(), *flags, body);
         RawValue::from_string(String::from_utf8_lossy(&body).replace(['\n', '\r'], " "))
     };
-    let Difference { collection, key, live, wanted } = difference;
+    let Difference { collection, key, live, wanted, .. } = difference;
     let (live, restored) = (live.as_ref().map(shown).transpose()?, wanted.as_ref().map(shown).transpose()?);
     print_event("document", &Line { collection, id: &key.id, sort: key.sort.as_deref(), live, restored })
 }

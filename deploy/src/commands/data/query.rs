@@ -81,7 +81,7 @@ pub(crate) fn references(lists: &[String]) -> BTreeMap<String, Expand> {
 }
 
 /// Splits at the commas outside quoted names.
-fn paths(mut list: &str) -> Vec<String> {
+pub(crate) fn paths(mut list: &str) -> Vec<String> {
     let mut found = Vec::new();
     loop {
         let (start, rest) = list.split_at_checked(path::extended_len(list)).unwrap_or(("", list));

@@ -9,6 +9,7 @@ mod erased;
 mod failures;
 mod fixture;
 mod histories;
+mod intervals;
 mod lost_history;
 mod moments;
 mod partitions;

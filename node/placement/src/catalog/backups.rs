@@ -34,6 +34,7 @@ pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> 
             Ok(())
         }
         Some(Action::RecordCut(stored)) => record_cut(catalog, &name, stored),
+        Some(Action::RecordInPlace(restore)) => super::in_place::record(catalog, restore, stamp_ms),
         Some(Action::BeginRestore(begin)) => begin_restore(catalog, name, begin, stamp_ms),
         Some(Action::FinishRestore(id)) => finish_restore(catalog, id, is_copy, stamp_ms),
         Some(Action::BeginRound(begin)) => standby::begin_round(catalog, name, begin, stamp_ms),

@@ -166,6 +166,7 @@ async fn restoring_one_collection_keeps_the_others_covered() -> Result<()> {
     for next in ["backup run --to @", "get users 1"] {
         let line = format!("restore --from @ --at {later} --partition 1 --yes");
         shell.says(&format!("{line} --collection users"), "restored 1").await?;
+        shell.fails(&line, "not compared: collection flags").await?;
         shell.fails(&format!("restore --from @ --at {later} --replace"), "no backup covers").await?;
         shell
             .fails(&format!("restore --from @ --at {later} --collection flags --as f"), "lacks collection")

@@ -13,7 +13,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::moments::{define, moment};
-use super::{Shell, encrypted, one_node};
+use super::{Shell, encrypted, intervals, one_node};
 
 const TENANTS: u32 = 3;
 
@@ -105,6 +105,15 @@ async fn guards() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("cycles are restored, and that can be undone", Box::pin(cycles(cluster, shell))).await;
     cases.run("newer writes and taken values stay", Box::pin(conflicts(cluster, shell))).await;
+    cases.run("an undone interval keeps later writes", Box::pin(intervals::later_writes(shell))).await;
+    cases.run("partial transactions are named", Box::pin(intervals::transactions(cluster, shell))).await;
+    cases
+        .run(
+            "large documents of several ids wait for each other",
+            Box::pin(intervals::across_ids(cluster, shell)),
+        )
+        .await;
+    cases.run("a repeated command keeps its interval", Box::pin(intervals::repeated(cluster, shell))).await;
     cases.run("an erased id is refused", Box::pin(erased(shell))).await;
     cases.run("so is one that is erased after the preview", Box::pin(erased_late(cluster, shell))).await;
     cases.run("other ids' changes are not read", Box::pin(unread(cluster))).await;
@@ -148,14 +157,7 @@ async fn cycles(cluster: &Cluster, shell: &Shell) -> Result<()> {
 }
 
 fn options(id: &str, point: Point) -> partition::Options<'_> {
-    partition::Options {
-        id,
-        point,
-        collections: Vec::new(),
-        remaining_expiry: false,
-        pin: None,
-        even_if_erased: false,
-    }
+    partition::Options { id: Some(id), point, ..Default::default() }
 }
 
 async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
@@ -172,15 +174,18 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
     put(shell, "busy", &[("cards", "edited", json!({"list": "used"}))]).await?;
     // The second time, it is as if the replies had been lost.
     for _ in 0..2 {
-        let skipped = partition::apply(&connection.client, &preview, &drop).await?;
+        let mut skipped = Vec::new();
+        Box::pin(partition::apply(&connection.client, &preview, &drop, |one| skipped.push(one))).await?;
+        skipped.sort_by(|one, other| one.sort.cmp(&other.sort));
         check_eq!(
             Vec::from_iter(skipped.iter().flat_map(|one| one.sort.as_deref())),
-            ["used", "edited", "taken"]
+            ["edited", "taken", "used"]
         );
-        for (one, reason) in skipped.iter().zip(["still refer", "since the preview", "must be unique"]) {
+        for (one, reason) in skipped.iter().zip(["created again", "must be unique", "still refer"]) {
             ensure!(one.reason.contains(reason), "{one:?}");
         }
     }
+    Box::pin(partition::finish(&connection.client, &preview, false, &drop)).await;
     shell.ok("get cards busy --sort fine").await?;
     shell.says("get cards busy --sort edited", "used").await.map(drop)
 }

@@ -163,6 +163,8 @@ pub enum Feature {
     ChainGaps,
     /// A chain's next cut copies the restored collections, and the catalog remembers each location's last cut.
     RestoredPages,
+    /// The catalog lists the unfinished restores in place.
+    RecordedRestores,
     /// A partition can be restored in place: a deletion can refuse to cascade, and backups learn of every erasure.
     PartitionRestore,
 
@@ -299,6 +301,7 @@ impl Feature {
             | Self::PartitionRestore => V7,
             Self::TextBounds
             | Self::RestoredPages
+            | Self::RecordedRestores
             | Self::UnicodeFolding
             | Self::CheckedJobTimes
             | Self::UndoneKeys
@@ -411,6 +414,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
         V8,
         &[
             "new indexes that ignore case in all alphabets",
+            "reporting unfinished restores in place, and resuming them with the same times",
             "incremental backups of restored collections, and noticing that backups have vanished",
             "comparing `id < \"98\"` as text in `if`, however the id is stored",
             "new indexes that also order the documents without their fields",

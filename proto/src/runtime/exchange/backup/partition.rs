@@ -1,9 +1,11 @@
-//! The calls that restore a partition in place.
+//! The calls that restore documents in place.
+
+use std::time::Duration;
 
 use super::{BackupClient, BackupError};
 use crate::key::hash_id;
 use crate::positions::Positions;
-use crate::wire::{self, backup_request::Call};
+use crate::wire::{self, backup_change::Action, backup_request::Call};
 
 const PAGE_ITEMS: u32 = 1000;
 const PAGE_BYTES: u32 = 1 << 20;
@@ -36,14 +38,69 @@ impl BackupClient {
         Ok(Positions::uniform(self.call(Some((hash, hash)), Call::Page(probe)).await?.number))
     }
 
-    /// Writes to `id`. Each operation needs a precondition, because the call may be repeated.
+    /// Reads up to 100 documents of one shard. If they are large it returns only the first ones, but at least one.
     #[doc(hidden)]
-    pub async fn write_partition(
+    pub async fn read_documents(
         &self,
-        id: &str,
-        units: Vec<wire::Unit>,
-    ) -> Result<Vec<wire::UnitReply>, BackupError> {
-        let hash = hash_id(id);
-        Ok(self.call(Some((hash, hash)), Call::Write(wire::Units { units })).await?.written)
+        keys: &[wire::DocumentKey],
+    ) -> Result<Vec<Option<wire::Document>>, BackupError> {
+        let read = Call::Read(wire::Read { keys: keys.to_vec(), ..Default::default() });
+        match self.call(span(keys.iter().map(|key| key.id.as_str())), read).await.map(|reply| reply.found) {
+            Ok(Some(found)) if found.items.len() == keys.len() => {
+                return Ok(found.items.into_iter().map(|item| item.document).collect());
+            }
+            Ok(_) | Err(BackupError::Split) => {}
+            Err(error) => return Err(error),
+        }
+        // A scan for each also works with a node of release 0.7.
+        let (mut documents, mut bytes) = (Vec::new(), 0);
+        for key in keys {
+            let (collection, partition, start) = (key.collection, Some(key.id.clone()), key.sort.clone());
+            let scan = wire::Scan {
+                collection,
+                partition,
+                start,
+                limit: 1,
+                limit_bytes: PAGE_BYTES,
+                ..Default::default()
+            };
+            let page = self
+                .call(span([key.id.as_str()].into_iter()), Call::Scan(scan))
+                .await?
+                .scanned
+                .unwrap_or_default();
+            let found = page.items.into_iter().find(|document| document.sort == key.sort);
+            bytes += found.as_ref().map_or(0, |document| document.body.len());
+            documents.push(found);
+            if bytes > PAGE_BYTES as usize {
+                break;
+            }
+        }
+        Ok(documents)
     }
+
+    /// Writes units whose first operations are in one shard. Each operation needs a precondition, because the call may
+    /// be repeated.
+    #[doc(hidden)]
+    pub async fn write_documents(&self, units: Vec<wire::Unit>) -> Result<Vec<wire::UnitReply>, BackupError> {
+        let hashes = span(units.iter().filter_map(|unit| unit.ops.first()).map(|op| op.id.as_str()));
+        Ok(self.call(hashes, Call::Write(wire::Units { units })).await?.written)
+    }
+
+    /// The restores in place that have not brought everything back, oldest first.
+    #[doc(hidden)]
+    pub async fn in_place_restores(&self) -> Result<Vec<wire::InPlaceRestore>, BackupError> {
+        Ok(self.call(None, Call::InPlaceRestores(true)).await?.in_place_restores)
+    }
+
+    /// Needs data format 8.
+    #[doc(hidden)]
+    pub async fn record_in_place(&self, restore: wire::InPlaceRestore) -> Result<(), BackupError> {
+        self.change("", Duration::ZERO, Action::RecordInPlace(restore)).await.map(drop)
+    }
+}
+
+/// The lowest and the highest hash of these ids.
+fn span<'a>(ids: impl Iterator<Item = &'a str>) -> Option<(u64, u64)> {
+    ids.map(hash_id).map(|hash| (hash, hash)).reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
 }
