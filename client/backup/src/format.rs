@@ -34,11 +34,14 @@
 //! changes. For a document, the higher version wins. For an event, the last record that names it wins.
 //! Changes also have their times, which older readers ignore, so that a restore can stop between two cuts.
 //!
+//! From format 5 on, a cut's `history` has the changes of definitions since the previous cut, with their times. If its
+//! `lineage` names a `base`, it has no other definitions: apply its history to those of that cut.
+//!
 //! # Versions
 //!
 //! Each file is written in the oldest format that can hold it, and every release reads all earlier formats.
-//! Release 0.2 writes format 1, and releases 0.3, 0.4 and 0.6 added formats 2, 3 and 4. A cluster below
-//! data format 3 still writes format 1, so that its backups stay usable after a rollback.
+//! Release 0.2 writes format 1, and releases 0.3, 0.4, 0.6 and 0.8 added formats 2 to 5. A cluster below
+//! data format 3 still writes format 1, so that its backups stay usable after a rollback. Format 5 needs data format 8.
 //!
 //! # Encryption
 //!
@@ -57,9 +60,12 @@
 
 mod collection;
 pub mod data;
+mod history;
 mod reference;
 mod sealed;
 mod subscription;
+
+use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use borough_proto::age::is_future;
@@ -73,13 +79,14 @@ use serde_json::value::RawValue;
 
 pub use collection::{Collection, Index};
 pub use data::DataFile;
+pub(crate) use history::{Change, Lineage};
 pub(crate) use reference::Reference;
 pub(crate) use sealed::NOT_ENCRYPTED;
 pub use subscription::Subscription;
 
 /// The newest format. Formats 2 and 3 add the definitions of data formats 3 and 4, 2 also subscriptions, and 3
-/// also encryption. Format 4 adds references.
-pub const VERSION: u32 = 4;
+/// also encryption. Format 4 adds references, and 5 the changes of definitions.
+pub const VERSION: u32 = 5;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 80 << 20;
 /// Follows the cluster's id in the head of an encrypted chain. Releases up to 0.3 would answer a head in a newer format
@@ -105,7 +112,8 @@ impl Damage {
     }
 
     /// Separates damage from failures of the storage, which say nothing about the file.
-    pub(crate) fn split<T>(result: Result<T>) -> Result<Result<T, Self>> {
+    #[doc(hidden)]
+    pub fn split<T>(result: Result<T>) -> Result<Result<T, Self>> {
         result.map(Ok).or_else(|error| error.downcast().map(Err))
     }
 }
@@ -223,6 +231,7 @@ pub struct Cut {
     /// `changes` holds everything after these positions, up to `positions`.
     pub after: Positions,
     pub positions: Positions,
+    /// An incremental cut may lack these and its `subscriptions` until [`Storage::complete`](crate::Storage::complete).
     pub collections: Vec<Collection>,
     /// The collections that are left out because they were being restored, or were restored after the chain began.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -230,6 +239,15 @@ pub struct Cut {
     /// None in a chain that does not include subscriptions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub subscriptions: Option<Vec<Subscription>>,
+    /// None below data format 8.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lineage: Option<Lineage>,
+    /// The changes of definitions since the previous cut, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) history: Vec<Change>,
+    /// [`Subscription::missing`] by id, if the file does not list the subscriptions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) missing: BTreeMap<u64, u64>,
     pub pages: Vec<DataFile>,
     /// In the order in which they apply.
     pub changes: Vec<DataFile>,
@@ -260,6 +278,7 @@ impl Cut {
         (self.time_ms, self.positions) = (taken.time_ms, positions.try_into()?);
         self.times_ahead = taken.times_ahead.map(Positions::try_from).transpose()?;
         self.restoring = taken.left_out;
+        self.lineage = (taken.epoch > 0).then(|| Lineage { epoch: taken.epoch, ..Lineage::default() });
         self.restores.closed_ms = self.restores.closed_ms.or(taken.closed_ms);
         self.collections = map.collections.iter().map(|info| Collection::new(info, &map)).collect();
         let subscription = |info: &wire::SubscriptionInfo| {
@@ -336,6 +355,7 @@ impl Content for Head {
 impl Content for Cut {
     fn format(&self) -> u32 {
         match self.data_format() {
+            _ if self.lineage.is_some() => 5,
             _ if self.collections.iter().any(|collection| !collection.references.is_empty()) => 4,
             _ if self.is_sealed() => 3,
             needed if Feature::Rules.is_in(needed) => 3,

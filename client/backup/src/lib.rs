@@ -31,7 +31,7 @@ pub use connection::{Connection, connect};
 pub use event::{CutSummary, Event, Observer, Phase};
 pub use hinted::without_hint;
 pub use keys::{BadKeyFile, GeneratedKey, generate_key};
-pub use plan::{Documents, Point, read_documents};
+pub use plan::{Documents, Point, Side, read_documents};
 pub use restore::{NotRestored, RestoreOptions, Restored, restore};
 pub use standby::{Promoted, Standby, StandbyState, StandbyStatus};
 pub use storage::{Storage, StorageOptions};

@@ -34,8 +34,10 @@ pub(crate) struct Moment {
     transactions: HashSet<u64>,
     /// The collections that the included changes belong to.
     pub collections: HashSet<u32>,
-    /// By collection, the time of the increment's last change, even if that is after the moment.
-    pub last_changes: HashMap<u32, u64>,
+    /// Likewise for subscriptions.
+    pub subscriptions: HashSet<u64>,
+    /// The seeks up to this epoch of the cluster map are included whole, however long the shards took for them.
+    pub epoch: u64,
     /// How many of the writes up to the moment an erasure has since turned into removals.
     pub erased_writes: u64,
     /// The times of the increment's erasures after the moment, by the hash of their ids.
@@ -46,6 +48,7 @@ impl Moment {
     pub fn includes(&self, record: &CopyRecord) -> bool {
         record.origin.as_ref().is_some_and(|origin| {
             origin.stamp_ms <= self.time_ms
+                || (1..=self.epoch).contains(&origin.seek)
                 || origin.part.is_some_and(|part| self.transactions.contains(&part.transaction))
                 || position(record, origin) <= self.positions.at(*record.hashes().start())
         })
@@ -87,13 +90,12 @@ impl Survey {
         // An event comes with the record of its document.
         let collection = (!record.id.is_empty() && !origin.is_erasure).then_some(record.collection);
         self.latest_ms = self.latest_ms.max(origin.stamp_ms);
-        if let Some(collection) = collection {
-            let last_ms = self.moment.last_changes.entry(collection).or_default();
-            *last_ms = origin.stamp_ms.max(*last_ms);
-        }
         if origin.stamp_ms <= self.moment.time_ms {
             self.moment.transactions.extend(origin.part.map(|part| part.transaction));
             self.moment.collections.extend(collection);
+            let events = record.backlog.iter().flat_map(|change| &change.events);
+            self.moment.subscriptions.extend(events.map(|event| event.subscription));
+            self.moment.epoch = self.moment.epoch.max(origin.seek);
             self.moment.erased_writes += u64::from(origin.erased);
         } else if origin.is_erasure {
             self.moment.later_erasures.insert(*record.hashes().start(), origin.stamp_ms);

@@ -46,7 +46,7 @@ use self::spill::Spill;
 use self::targets::Target;
 pub use self::transactions::Transaction;
 pub use self::write::{Unrestored, apply, save};
-use crate::plan::Plan;
+use crate::plan::{Plan, Purpose, Side};
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 
@@ -71,6 +71,8 @@ pub struct Options<'a> {
     pub pin: Option<&'a str>,
     /// Only warn if the id was erased after that point, instead of refusing.
     pub even_if_erased: bool,
+    /// The cut to go by, if the backups cannot tell whether a collection had been replaced at a moment.
+    pub definitions: Option<Side>,
     /// The words that named the two times, by which a repeated command is recognized.
     pub typed_time: Option<&'a str>,
     pub typed_until: Option<&'a str>,
@@ -323,7 +325,7 @@ async fn plans(
     observer: Observer<'_>,
 ) -> Result<(Box<Plan>, Option<Box<Plan>>)> {
     let scope = options.id.map_or(Scope::Collection, Scope::Partition);
-    let start = Box::new(Box::pin(point::plan(client, storage, point, scope, observer)).await?);
+    let mut start = Box::new(Box::pin(point::plan(client, storage, point, scope, observer)).await?);
     start.check_pin(options.pin)?;
     let mut end = None;
     if let Some(until_ms) = until_ms {
@@ -339,10 +341,8 @@ async fn plans(
             Box::pin(point::plan(client, storage, Point::Moment(until_ms), scope, &quiet)).await?,
         ));
     }
-    for plan in end.iter().chain([&start]) {
-        if let Some(between) = &plan.between {
-            between.doubt(plan.cut.number, |name| options.includes(name), observer);
-        }
+    for plan in end.iter_mut().chain([&mut start]) {
+        plan.settle(options.definitions, Purpose::InPlace, |name| options.includes(name), observer)?;
     }
     Ok((start, end))
 }

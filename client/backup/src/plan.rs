@@ -1,6 +1,9 @@
 //! Chooses a cut, and lists the files that restoring it takes.
 
 mod between;
+mod doubt;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -13,6 +16,8 @@ use futures::TryStreamExt as _;
 
 use self::between::Between;
 pub(crate) use self::between::refuse_closed;
+pub(crate) use self::doubt::Purpose;
+pub use self::doubt::Side;
 use crate::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
 use crate::{Chain, Storage, now_ms};
@@ -70,7 +75,7 @@ impl Plan {
                 Ok((mut cut, checksum)) => {
                     // Every cut, because a worker continues an altered one without knowing.
                     if unseal {
-                        match Damage::split(storage.unseal(cut).await)? {
+                        match Damage::split(storage.decrypt(cut).await)? {
                             Ok(unsealed) => cut = unsealed,
                             Err(damage) => {
                                 plan.damage.push(damage);
@@ -83,6 +88,16 @@ impl Plan {
                     {
                         let problem = "damaged: does not continue the cut before it";
                         plan.damage.push(Damage::new(&chain.cut_file(cut.number), problem));
+                    }
+                    if plan.damage.is_empty() {
+                        let previous = plan.checksum.is_some().then(|| std::mem::take(&mut plan.cut));
+                        match Damage::split(storage.complete(cut, previous).await)? {
+                            Ok(complete) => cut = complete,
+                            Err(damage) => {
+                                plan.damage.push(damage);
+                                break;
+                            }
+                        }
                     }
                     plan.pages.append(&mut cut.pages);
                     plan.last_changes = cut.changes.len();

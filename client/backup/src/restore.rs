@@ -31,7 +31,7 @@ pub use self::outcome::{NotRestored, Restored};
 use self::point::Scope;
 use crate::erasures::Erasures;
 use crate::format::{Collection, Subscription};
-use crate::plan::{Plan, refuse_damage};
+use crate::plan::{Plan, Purpose, Side, refuse_damage};
 use crate::verify::visit_files;
 use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms, without_hint};
 
@@ -61,6 +61,8 @@ pub struct RestoreOptions {
     pub skip_subscriptions: bool,
     /// Also restore what was erased after that point.
     pub even_if_erased: bool,
+    /// The cut whose definitions to restore, if the backups cannot tell those of a [`Point::Moment`].
+    pub definitions: Option<Side>,
     /// Refuse unless the cut's file has this SHA-256, which covers every file that the restore reads.
     pub pin: Option<String>,
 }
@@ -89,13 +91,13 @@ pub async fn restore(
         Event::NotRestored(one) => listed().push(one),
         event => observer(event),
     };
-    let (plan, unfinished) = Box::pin(choose(client, storage, options, observer)).await?;
-    let cut = &plan.cut;
+    let (mut plan, unfinished) = Box::pin(choose(client, storage, options, observer)).await?;
     plan.check_pin(options.pin.as_deref())?;
     let is_chosen = |name: &str| options.collection.as_ref().is_none_or(|only| only == name);
+    plan.settle(options.definitions, Purpose::Restore, is_chosen, observer)?;
+    let cut = &plan.cut;
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);
-        between.doubt(cut.number, is_chosen, observer);
     }
     let collections = select(cut, options)?;
     let subscriptions = subscriptions::select(cut, options);

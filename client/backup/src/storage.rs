@@ -1,5 +1,6 @@
 //! Where backup files are kept: a directory or a bucket. Writes are atomic, and durable when they return.
 
+mod definitions;
 mod directory;
 mod failure;
 mod files;

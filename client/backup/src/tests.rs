@@ -380,7 +380,7 @@ fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
         bad[bit / 8] ^= 1 << (bit % 8);
         assert!(decode_json::<Cut>("f", &bad).is_err(), "bit {bit}");
     }
-    assert!(decode_json::<Cut>("f", br#"{"format":5}"#).unwrap_err().problem.contains("upgrade"));
+    assert!(decode_json::<Cut>("f", br#"{"format":6}"#).unwrap_err().problem.contains("upgrade"));
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod bridge;
 mod cut;
 mod drain;
+mod history;
 mod lease;
 mod pages;
 mod pipeline;

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use borough_backup::Part;
+use borough_backup::{Part, Side};
 use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::COLLECTION_NAME_BYTES_MAX;
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
@@ -149,6 +149,9 @@ pub struct RestoreArgs {
     /// Also restore the data that was erased after that point, which is otherwise left out
     #[arg(long)]
     pub even_if_erased: bool,
+    /// If the backups cannot tell which definitions held at the time of --at, use those of this cut
+    #[arg(long, value_enum, value_name = "CUT")]
+    pub definitions: Option<Definitions>,
     /// Restore only this collection. With --partition or --until, separate several by commas
     #[arg(long, value_name = "NAME")]
     pub collection: Option<String>,
@@ -249,6 +252,23 @@ pub enum Expiry {
     Absolute,
     /// After the time they had left at the cut
     Remaining,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Definitions {
+    /// The cut before that time
+    Earlier,
+    /// The cut after that time
+    Later,
+}
+
+impl From<Definitions> for Side {
+    fn from(definitions: Definitions) -> Self {
+        match definitions {
+            Definitions::Earlier => Self::Earlier,
+            Definitions::Later => Self::Later,
+        }
+    }
 }
 
 #[derive(Debug, Args)]

@@ -184,6 +184,7 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.storage_flags = storage_flags(&args.source.bucket)?;
     options.pin = args.pin;
     options.even_if_erased = args.even_if_erased;
+    options.definitions = args.definitions.map(Into::into);
     options.collection = args.collection;
     options.rename = args.rename;
     options.enforce_references = args.enforce_references;

@@ -139,6 +139,20 @@ impl EventLog {
         self.extend([overflowed]);
     }
 
+    /// Records once that the meta group has dropped changes of definitions since the backup of `since_ms`.
+    pub fn record_lost_definitions(&mut self, since_ms: u64, now_ms: u64) {
+        let message = format!(
+            "the changes of definitions held for backups overflowed, so restoring a moment between {} and the next \
+             backup may need --definitions",
+            format_time(since_ms)
+        );
+        let mut overflowed = event(now_ms, BACKUP_OVERFLOWED, "cluster", &message);
+        overflowed.severity = Some(Severity::Warning);
+        if self.0.iter().all(|earlier| earlier.message != overflowed.message) {
+            self.extend([overflowed]);
+        }
+    }
+
     /// The last event of [`Self::record_backup_gap`] whose time is not in the future.
     pub fn last_backup_gap(&self, now_ms: u64) -> Option<&ClusterEvent> {
         self.0.iter().rfind(|event| event.kind == BACKUP_OVERFLOWED && !is_future(event.time_ms, now_ms))

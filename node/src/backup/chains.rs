@@ -85,6 +85,7 @@ pub async fn clean_up(node: Arc<Node>) {
         loop {
             sleep(CHECK_EVERY).await;
             expire(&node).await;
+            note_lost_definitions(&node);
             let known = std::mem::take(&mut sizes);
             for leader in Leader::all(&node, |machine| machine.rules.load().all.is_some()) {
                 drop(check_holds(&node, &leader, &known, &mut sizes).await);
@@ -92,6 +93,19 @@ pub async fn clean_up(node: Arc<Node>) {
         }
     };
     node.stop.run_until_cancelled(Box::pin(rounds)).await;
+}
+
+/// On the meta leader: raises the condition `backup_gap` once no chain has all changes of definitions.
+fn note_lost_definitions(node: &Node) {
+    let catalog = node.catalog.shared();
+    let is_lost = |chain: &String| node.catalog.held_definitions(chain).is_some_and(|held| held.is_lost);
+    if let Some(last) = &catalog.last_backup
+        && node.meta().is_some_and(|meta| meta.is_leader())
+        && !catalog.chain_expires_ms.is_empty()
+        && catalog.chain_expires_ms.keys().all(is_lost)
+    {
+        node.observed.lock().events.record_lost_definitions(last.time_ms, now_ms());
+    }
 }
 
 async fn expire(node: &Arc<Node>) {
@@ -137,8 +151,12 @@ async fn check_holds(node: &Node, leader: &Leader, known: &Sizes, sizes: &mut Si
     Ok(())
 }
 
-/// On the meta leader: whether some shard's changes for `chain` fill half of their room, or have overflowed it.
+/// On the meta leader: whether some shard's changes for `chain`, or those of definitions, fill half of their room or have
+/// overflowed it.
 pub fn is_half_full(node: &Node, chain: &str) -> bool {
+    if node.catalog.held_definitions(chain).is_some_and(|held| held.is_lost || held.share >= 0.5) {
+        return true;
+    }
     let (map, observed) = (node.map.get(), node.observed.lock());
     let Some(epoch) = map.wire().backup_chains.get(chain) else { return false };
     let mut holds = observed.chain_holds(map.wire());

@@ -68,6 +68,17 @@ impl Cuts {
     }
 }
 
+/// The changes of definitions between two cuts.
+///
+/// # Errors
+/// `NotLeader`.
+pub async fn history(node: &Node, read: wire::ReadHistory) -> Result<wire::BackupReply, Fault> {
+    let meta = node.meta().ok_or_else(|| Fault::not_leader(None))?;
+    meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
+    let changes = node.catalog.definition_changes(read.after, read.through);
+    Ok(wire::BackupReply { history: changes.map(|changes| wire::History { changes }), ..Default::default() })
+}
+
 fn failed(reason: String) -> Fault {
     tracing::debug!(reason, "cut failed");
     Fault::new(FaultCode::Busy, format!("failed to take a consistent cut: {reason}"))
@@ -100,6 +111,7 @@ fn assemble(
     let mut gap = after.chain_gaps.get(chain).cloned().unwrap_or_default();
     let installed =
         if after.has(Feature::RestoredPages) { std::mem::take(&mut gap.collections) } else { Vec::new() };
+    let epoch = if after.has(Feature::DefinitionHistory) { after.epoch } else { 0 };
     let left_out = after.collections.iter().filter(|info| gap.collections.contains(&info.id));
     let left_out = left_out.map(|info| info.name.clone()).collect();
     let [before, after] = [before, after].map(|map| (ranges(&map), definitions(map, &gap.collections)));
@@ -116,6 +128,7 @@ fn assemble(
         *missing.entry(id).or_default() += backlog.missing;
     }
     (before == after).then(|| wire::Cut {
+        epoch,
         missing,
         left_out,
         installed,

@@ -204,6 +204,7 @@ fn origin_of(change: &wire::ChangeRecord, shard: wire::HashRange) -> wire::Chang
         erased: change.kind() == ChangeKind::Erased,
         is_erasure: change.kind() == ChangeKind::Erasure,
         unit: 0,
+        seek: change.seek,
     }
 }
 

@@ -17,7 +17,7 @@ use super::operate::hear_all;
 use crate::node::Node;
 use crate::placement::catalog::{format, unconfirmed};
 use crate::placement::observe::Observed;
-use crate::raft::{Group, ProposeError, Reply, proposal};
+use crate::raft::{Group, ProposeError, Reply, stamped_proposal};
 
 /// One member's time to answer.
 const CALL_MAX: Duration = Duration::from_secs(2);
@@ -175,7 +175,7 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
     {
         return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
     }
-    match meta.propose(proposal(command)).await {
+    match meta.propose(stamped_proposal(command, crate::clock::now_ms())).await {
         Ok((_, Reply::Catalog(reply))) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
         Ok((_, Reply::None | Reply::Shard(_) | Reply::Undecodable)) | Err(ProposeError::Unknown(_)) => {
             elsewhere(None)

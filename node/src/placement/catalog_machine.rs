@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use super::catalog;
+use super::history::{Held, History};
 use crate::map::MapCell;
 use crate::raft::{Machine, Reply};
 use crate::store::snapshot::VersionedSpace;
@@ -23,6 +24,7 @@ pub struct CatalogMachine {
     catalog: Mutex<Arc<wire::Catalog>>,
     /// An equal catalog that commands are applied to. It is copied only if they have changed it.
     draft: Mutex<Option<wire::Catalog>>,
+    history: Mutex<History>,
     map: MapCell,
     /// The latest deletions that this process has applied. Below data format 4 the catalog keeps none.
     deleted: Mutex<VecDeque<String>>,
@@ -30,7 +32,13 @@ pub struct CatalogMachine {
 
 impl CatalogMachine {
     pub fn new(map: MapCell) -> Arc<Self> {
-        Arc::new(Self { catalog: Mutex::default(), draft: Mutex::default(), map, deleted: Mutex::default() })
+        Arc::new(Self {
+            catalog: Mutex::default(),
+            draft: Mutex::default(),
+            history: Mutex::default(),
+            map,
+            deleted: Mutex::default(),
+        })
     }
 
     /// The map as applied here; empty before the cluster is initialised.
@@ -50,6 +58,16 @@ impl CatalogMachine {
 
     pub fn operation_state(&self, id: u64) -> Option<wire::OperationState> {
         self.catalog.lock().find_operation(id).map(wire::Operation::state)
+    }
+
+    /// The changes of definitions after the epoch `after` and up to `through`, unless some of them are gone.
+    pub(crate) fn definition_changes(&self, after: u64, through: u64) -> Option<Vec<wire::DefinitionChange>> {
+        self.history.lock().between(after, through)
+    }
+
+    /// The changes of definitions that a backup chain has yet to store.
+    pub(crate) fn held_definitions(&self, chain: &str) -> Option<Held> {
+        self.history.lock().held(chain)
     }
 
     /// Whether a collection of this name was deleted, as far as this process remembers.
@@ -94,6 +112,7 @@ impl Machine for CatalogMachine {
             })?,
             None => wire::Catalog::default(),
         };
+        *self.history.lock() = History::load(space, &catalog)?;
         *self.catalog.lock() = Arc::new(catalog);
         *self.draft.lock() = None;
         self.publish();
@@ -110,7 +129,11 @@ impl Machine for CatalogMachine {
         let replies = commands
             .iter()
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
-                Ok(command) => Reply::Catalog(self.apply_command(&mut next, command)),
+                Ok(command) => {
+                    let reply = self.apply_command(&mut next, command);
+                    self.history.lock().follow(&next, bytes);
+                    Reply::Catalog(reply)
+                }
                 Err(error) => {
                     tracing::error!(index, %error, "failed to decode a meta log entry");
                     Reply::Undecodable
@@ -122,6 +145,7 @@ impl Machine for CatalogMachine {
         if is_changed {
             changes.push((Bytes::from_static(CATALOG_KEY), Some(next.encode_to_vec().into())));
         }
+        changes.extend(self.history.lock().take_unsaved());
         space.apply(Batch { changes })?;
         if is_changed {
             let copy = Arc::new(next.clone());

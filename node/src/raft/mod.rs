@@ -68,4 +68,4 @@ pub use peers::{AddressBook, Peers};
 pub(crate) use reserve::Reserve;
 pub use reserve::has_reserve;
 pub use state_machine::{Generation, Machine, ReplicaState};
-pub use types::{Reply, proposal};
+pub use types::{Reply, proposal, stamped_proposal};

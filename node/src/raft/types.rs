@@ -117,6 +117,11 @@ pub fn proposal(message: &impl Message) -> Proposal {
     Proposal(bytes.freeze())
 }
 
+/// A proposal of a catalog's `command`, with the time at which the history of definitions records it.
+pub fn stamped_proposal(command: &wire::CatalogCommand, stamp_ms: u64) -> Proposal {
+    Proposal([proposal(command).0, wire::CatalogStamp { stamp_ms }.encode_to_vec().into()].concat().into())
+}
+
 /// The command inside a proposal.
 pub fn proposal_message(proposal: &Proposal) -> Bytes {
     if proposal.0.is_empty() { Bytes::new() } else { proposal.0.slice(1..) }

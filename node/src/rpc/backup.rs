@@ -14,7 +14,11 @@ use tonic::{Request, Response, Status};
 
 use super::authorize::{Peer, Trust};
 use super::data::DataService;
-use crate::backup::{chain_lost, chains, cut::Cuts, phases, refuse_standby, source, target};
+use crate::backup::{
+    chain_lost, chains,
+    cut::{self, Cuts},
+    phases, refuse_standby, source, target,
+};
 use crate::clock::now_ms;
 use crate::control::{events, meta_leader};
 use crate::node::Node;
@@ -147,6 +151,7 @@ impl BackupService {
                 }
                 Ok(reply)
             }
+            Some(Call::History(read)) => cut::history(&self.node, read).await,
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => {
                 self.paced(Box::pin(source::page(&leader()?, first..=last, page))).await
@@ -267,6 +272,7 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
             | Call::IsHalfFull(_)
             | Call::LastCutIn(_)
             | Call::Cut(_)
+            | Call::History(_)
             | Call::Hold(_)
             | Call::Page(_)
             | Call::Changes(_),

@@ -166,6 +166,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 stamp_ms: self.header.time_ms,
                 kind: ChangeKind::Backlog.into(),
                 hash: Some(hash),
+                // Older replicas would leave it out (I5).
+                seek: if self.header.has(Feature::DefinitionHistory) { self.entry.seek } else { 0 },
                 after: event.map(|record| record.encode_to_vec().into()),
                 unit: position,
                 key,

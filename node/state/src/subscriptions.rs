@@ -530,7 +530,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Records that the entry or waiting job under `key` was added with `record` or, without one, removed.
     fn tell_backups(&mut self, queue: &Queue, key: Bytes, hash: u64, record: Option<&wire::ChangeRecord>) {
-        // Later cuts lack a deleted subscription, and a restore ends all backup chains.
+        // Later cuts lack a deleted subscription, and backups copy the backlog of a restored one.
         if !queue.removed && !queue.info.restoring {
             self.record_backlog(key, hash, record);
         }

@@ -9,6 +9,7 @@
 //! record counts of files, and the keys' fingerprints. Because age does not authenticate the sender, whoever
 //! has a public key can forge a chain. Only the pin of a cut reveals such a forgery.
 
+use std::collections::BTreeMap;
 use std::mem::take;
 
 use anyhow::{Result, ensure};
@@ -17,7 +18,7 @@ use base64::engine::general_purpose::STANDARD;
 use borough_proto::positions::Positions;
 use serde::{Deserialize, Serialize};
 
-use super::{Collection, Cut, Damage, Head, Restores, Subscription, sha256};
+use super::{Change, Collection, Cut, Damage, Head, Restores, Subscription, sha256};
 use crate::chain::{cut_file, head_file};
 use crate::keys::Keys;
 
@@ -37,6 +38,10 @@ struct Sealed {
     /// It is here for the same reason, with release 0.6. The cut keeps a readable copy for listings.
     #[serde(default)]
     restores: Restores,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    history: Vec<Change>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    missing: BTreeMap<u64, u64>,
 }
 
 impl Head {
@@ -87,6 +92,9 @@ impl Cut {
             changes,
             keys,
             bridge,
+            lineage,
+            history: _,
+            missing: _,
             collections: _,
             restoring: _,
             subscriptions: _,
@@ -97,7 +105,10 @@ impl Cut {
             mac: _,
         } = self;
         let readable = (chain, number, time_ms, previous, after, positions, pages, changes, keys, bridge);
-        Ok(sha256(&serde_json::to_vec(&readable)?))
+        Ok(sha256(&match lineage {
+            Some(lineage) => serde_json::to_vec(&(readable, lineage))?,
+            None => serde_json::to_vec(&readable)?,
+        }))
     }
 
     pub(crate) fn seal(mut self, keys: &Keys) -> Result<Self> {
@@ -112,6 +123,8 @@ impl Cut {
             subscriptions: self.subscriptions.as_mut().map(take),
             times_ahead: self.times_ahead.take(),
             restores: self.restores.clone(),
+            history: take(&mut self.history),
+            missing: take(&mut self.missing),
         };
         self.sealed = Some(STANDARD.encode(keys.encrypt(&serde_json::to_vec(&sealed)?)?));
         Ok(self)
@@ -136,7 +149,8 @@ impl Cut {
         let sealed: Sealed = serde_json::from_slice(&plain).map_err(|_| altered())?;
         let checksum = self.readable_checksum()?;
         ensure!(sealed.sha256 == checksum, altered());
-        let Sealed { collections, restoring, subscriptions, times_ahead, restores, .. } = sealed;
-        Ok(Self { collections, restoring, subscriptions, times_ahead, restores, ..self })
+        let Sealed { collections, restoring, subscriptions, times_ahead, restores, history, missing, .. } =
+            sealed;
+        Ok(Self { collections, restoring, subscriptions, times_ahead, restores, history, missing, ..self })
     }
 }

@@ -3,21 +3,22 @@
 //! The plan has the files of the later cut, and a [`Moment`] that filters its last increment. If the later cut begins a
 //! new chain, the bridge between the chains and that cut's changes serve as the increment.
 //!
-//! Changes of definitions are not recorded, so the definitions come from the two cuts. Those of the earlier cut win,
-//! because the mistake that is being undone may have changed them. The later cut adds the collections that had been
-//! created and written to by that moment.
+//! The definitions are those of the earlier cut, with the later cut's history up to the moment. If that cut has no
+//! history, the plan has a [`Doubt`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use borough_proto::age::is_future;
 use borough_proto::http_api::format_time;
 use borough_proto::positions::HashRange;
 use borough_proto::wire::CopyRecord;
 
+use super::doubt::Doubt;
 use super::{CHOOSE, Plan, refuse_damage};
 use crate::by_time::last_until;
-use crate::format::{Collection, Cut};
+use crate::format::{Change, Cut};
 use crate::moment::{Moment, Survey};
 use crate::verify::visit_files;
 use crate::{Chain, Event, Observer, Storage};
@@ -27,50 +28,21 @@ pub(crate) struct Between {
     pub moment: Moment,
     /// The names of the last increment's files, whose records `moment` filters.
     pub files: HashSet<String>,
-    /// The collections whose definitions come from the later cut.
-    pub new_collections: Vec<String>,
-    /// The later cut's other new collections, which had no documents yet.
-    pub empty_collections: Vec<String>,
-    /// The collections that had changes, but are in neither cut.
+    /// The collections that had changes, but whose definitions no backup has.
     pub unknown_collections: HashSet<u32>,
-    /// The earlier cut's collections whose names belong to other collections in the later cut. They may have been
-    /// replaced before or after the moment.
-    pub replaced_collections: Vec<String>,
+    /// Set if the backups cannot tell the moment's definitions. [`Plan::settle`] deals with it.
+    pub(super) doubt: Option<Doubt>,
 }
 
 impl Between {
-    /// Warns of the collections that `is_chosen` and that may not have existed any more at the moment.
-    pub fn doubt(&self, later: u64, is_chosen: impl Fn(&str) -> bool, observer: Observer<'_>) {
-        for name in self.replaced_collections.iter().filter(|name| is_chosen(name)) {
-            observer(Event::Warning(format!(
-                "collection {name} was replaced between cuts {} and {later}; this restores the older one, even if it was \
-                 gone by that time",
-                later - 1
-            )));
-        }
-    }
-
-    /// Says where the definitions come from, and what is missing. `later` is the number of the cut after the moment.
+    /// Says what is missing. `later` is the number of the cut after the moment.
     pub fn describe(&self, later: u64, observer: Observer<'_>) {
-        let mut text = format!("the definitions and subscriptions are those of cut {}", later - 1);
-        if !self.new_collections.is_empty() {
-            text += &format!(", and of cut {later} for {}", self.new_collections.join(", "));
-        }
-        observer(Event::Notice(text));
         if self.moment.erased_writes > 0 {
             observer(Event::Warning(format!(
                 "an erasure has since removed {} of the writes between cut {} and that moment; their documents are missing, \
                  also from transactions",
                 self.moment.erased_writes,
                 later - 1
-            )));
-        }
-        if !self.unknown_collections.is_empty() {
-            observer(Event::Warning(format!(
-                "neither cut {} nor cut {later} has {} of the collections that were written to by then; those are restored \
-                 copies, or were both created and deleted in between",
-                later - 1,
-                self.unknown_collections.len()
             )));
         }
     }
@@ -94,7 +66,7 @@ impl Plan {
                 "{time} is before the first backup in {storage}; nothing was changed\nhint: see `borough backup list`"
             )
         };
-        let mut earlier = storage.unseal(chain.cut(storage, number).await?.0).await?;
+        let (earlier, _) = chain.cut(storage, number).await?;
         let last = if earlier.time_ms == time_ms { number } else { number + 1 };
         let plan = if chain.cuts.contains(&last) {
             Some(Self::of(storage, chain, last, true).await?)
@@ -112,6 +84,7 @@ impl Plan {
         if last == number {
             return Ok(plan);
         }
+        let mut earlier = storage.unseal(earlier).await?;
         ensure!(
             earlier.times_ahead.as_ref().is_none_or(|times| times.highest(HashRange::ALL) <= time_ms),
             "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
@@ -123,30 +96,22 @@ impl Plan {
         let first_file = plan.changes.len() - plan.last_changes;
         let increment =
             Self { changes: plan.changes.iter().skip(first_file).cloned().collect(), ..Self::default() };
-        let restored_ms = plan.cut.restores.closed_ms.filter(|&closed_ms| closed_ms <= time_ms);
-        // If a collection was replaced, all ids are surveyed, because the writes of others can show when that happened.
-        let id = id.filter(|_| restored_ms.is_none() && replaced(&earlier, &plan.cut).is_empty());
+        let mut doubt = (!has_history(&earlier, &plan.cut)).then(|| Doubt::new(&earlier, &plan.cut));
+        // The writes of other ids can show that a collection had been replaced by then.
+        let id = id.filter(|_| !doubt.as_ref().is_some_and(Doubt::has_replaced));
         let mut moment = Box::pin(increment.survey(storage, last, time_ms, id)).await?.finish(&plan.cut)?;
-        if let Some(restored_ms) = restored_ms.filter(|_| !earlier.is_only_history()) {
-            leave_out_restored(&mut earlier, &plan.cut, restored_ms, &moment);
+        let mut unknown_collections = HashSet::new();
+        if let Some(doubt) = &mut doubt {
+            unknown_collections = doubt.add_written(&mut earlier, moment.collections.clone());
+        } else {
+            let history = until(&plan.cut.history, &moment);
+            moment.epoch = history.last().map_or(0, |change| change.epoch);
+            earlier.replay(history);
         }
-        let mut replaced_collections = replaced(&earlier, &plan.cut);
-        let mut written = std::mem::take(&mut moment.collections);
-        let (new_collections, mut empty_collections) =
-            merge_definitions(&mut plan.cut, earlier, &mut written);
-        // Their names may have belonged to restored collections then.
-        empty_collections.retain(|_| restored_ms.is_none());
-        replaced_collections.retain(|name| !new_collections.contains(name));
+        plan.cut.set_definitions(earlier);
         (plan.cut.time_ms, plan.cut.times_ahead) = (time_ms, None);
         let files = increment.changes.into_iter().map(|file| file.name).collect();
-        plan.between = Some(Arc::new(Between {
-            moment,
-            files,
-            new_collections,
-            empty_collections,
-            unknown_collections: written,
-            replaced_collections,
-        }));
+        plan.between = Some(Arc::new(Between { moment, files, unknown_collections, doubt }));
         Ok(plan)
     }
 
@@ -206,53 +171,25 @@ pub(crate) fn refuse_closed(closed_ms: Option<u64>, time_ms: u64) -> Result<()> 
     )
 }
 
-/// Removes the collections that the restore which ended at `restored_ms` may have replaced: they are gone by the `later` cut,
-/// and have not changed since that restore. If one was in fact deleted later, an earlier moment has the same documents.
-fn leave_out_restored(earlier: &mut Cut, later: &Cut, restored_ms: u64, moment: &Moment) {
-    let is_gone = |old: &mut Collection| {
-        later.collections.iter().all(|new| new.id != old.id)
-            && moment.last_changes.get(&old.id).is_none_or(|&last_ms| last_ms <= restored_ms)
+/// Whether the `later` cut has all changes of definitions since the `earlier` one, with times that can be trusted.
+fn has_history(earlier: &Cut, later: &Cut) -> bool {
+    let since = later.lineage.as_ref().and_then(|lineage| lineage.since);
+    let is_between = |change: &Change| {
+        !is_future(earlier.time_ms, change.time_ms) && !is_future(change.time_ms, later.time_ms)
     };
-    let gone = Vec::from_iter(earlier.collections.extract_if(.., is_gone).map(|old| old.name));
-    earlier.restoring.extend(gone);
+    since.is_some() && since == earlier.epoch() && later.history.iter().all(is_between)
 }
 
-/// The names that belong to another collection in the `later` cut.
-fn replaced(earlier: &Cut, later: &Cut) -> Vec<String> {
-    let is_taken = |old: &&Collection| {
-        later.restoring.contains(&old.name)
-            || later.collections.iter().any(|new| new.name == old.name && new.id != old.id)
+/// The changes of definitions up to the moment. The meta leader's clock may be ahead of a shard's, so they go at least
+/// as far as the collections, subscriptions and seeks that the moment's other changes belong to.
+fn until<'a>(history: &'a [Change], moment: &Moment) -> &'a [Change] {
+    let is_needed = |change: &Change| {
+        let mut defined = change.subscriptions.iter().map(|subscription| &subscription.definition);
+        change.time_ms <= moment.time_ms
+            || change.epoch <= moment.epoch
+            || change.created.iter().any(|id| moment.collections.contains(id))
+            // Only a new subscription has its id as its revision.
+            || defined.any(|info| info.id == info.revision && moment.subscriptions.contains(&info.id))
     };
-    earlier.collections.iter().filter(is_taken).map(|old| old.name.clone()).collect()
-}
-
-/// Gives the later `cut` the definitions that held at the moment. Returns the names of its new collections: first those
-/// that had been written to, which keep their definitions, and then those that were still empty.
-///
-/// `written` has the collections with changes up to the moment. Only those that neither cut knows remain in it.
-fn merge_definitions(
-    cut: &mut Cut,
-    mut earlier: Cut,
-    written: &mut HashSet<u32>,
-) -> (Vec<String>, Vec<String>) {
-    for collection in &earlier.collections {
-        written.remove(&collection.id);
-    }
-    cut.collections.retain(|collection| !cut.restores.installed.contains(&collection.id));
-    let unwritten = cut.collections.extract_if(.., |collection| !written.remove(&collection.id));
-    let empty = unwritten
-        .map(|collection| collection.name)
-        .filter(|name| earlier.collections.iter().all(|old| old.name != *name))
-        .collect();
-    cut.restoring = earlier.restoring;
-    let new: Vec<_> = cut.collections.iter().map(|collection| collection.name.clone()).collect();
-    // A collection whose name had been taken again was deleted by then.
-    earlier.collections.retain(|collection| !new.contains(&collection.name));
-    cut.collections.splice(..0, earlier.collections);
-    if let Some((own, mut older)) = cut.subscriptions.as_mut().zip(earlier.subscriptions) {
-        own.retain(|subscription| new.contains(&subscription.collection));
-        older.retain(|old| !new.contains(&old.collection) && own.iter().all(|new| new.name != old.name));
-        own.splice(..0, older);
-    }
-    (new, empty)
+    history.iter().rposition(is_needed).and_then(|last| history.get(..=last)).unwrap_or_default()
 }

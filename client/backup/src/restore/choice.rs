@@ -10,7 +10,7 @@ use borough_proto::wire;
 
 use super::{Job, RestoreOptions, install, outcome, point};
 use crate::format::{Collection, Cut, sha256};
-use crate::plan::Plan;
+use crate::plan::{Plan, Side};
 use crate::{Chain, Observer, Point, Storage};
 
 /// The catalog takes no longer name.
@@ -56,6 +56,7 @@ impl RestoreOptions {
         flags.extend(self.remaining_expiry.then_some("--expiry=remaining"));
         flags.extend(self.skip_subscriptions.then_some("--no-subscriptions"));
         flags.extend(self.even_if_erased.then_some("--even-if-erased"));
+        flags.extend(self.definitions.map(Side::flag));
         flags
     }
 }

@@ -27,9 +27,9 @@ impl Storage {
     pub(crate) async fn write_cut(&self, cut: &Cut, head: &Head) -> Result<CutSummary> {
         let file = cut_file(&cut.chain, cut.number);
         if self.keys.is_empty() {
-            return self.write_json(&file, cut).await.map(|()| cut.into());
+            return self.write_json(&file, &cut.stored()).await.map(|()| cut.into());
         }
-        let (plain, keys) = (Cut { bridge: head.bridge_checksum(), ..cut.clone() }, Arc::clone(&self.keys));
+        let (plain, keys) = (Cut { bridge: head.bridge_checksum(), ..cut.stored() }, Arc::clone(&self.keys));
         let sealed = spawn_blocking(move || plain.seal(&keys)).await??;
         // Sealing has hidden the definitions, which may need a newer reader.
         let bytes = encode_json_as(sealed.format().max(cut.format()), &sealed)?;
@@ -41,6 +41,11 @@ impl Storage {
     /// Decrypts the definitions of a cut, and checks the rest of it against them. Fails without its private key, and
     /// for an unencrypted cut if the storage was opened with any key.
     pub async fn unseal(&self, cut: Cut) -> Result<Cut> {
+        self.complete(self.decrypt(cut).await?, None).await
+    }
+
+    /// Like [`Self::unseal`], but the result may still need [`Self::complete`].
+    pub async fn decrypt(&self, cut: Cut) -> Result<Cut> {
         if !cut.is_sealed() {
             return cut.unseal(&self.keys);
         }

@@ -92,6 +92,7 @@ impl Worker<'_> {
             cut.has_times = head.bridge_has_times;
         }
         let collections = Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
+        Box::pin(self.add_history(&mut cut, chain, &head)).await?;
         let summary = self.commit(chain, head, &cut).await?;
         if self.client.map().await?.has(Feature::RestoredPages) {
             let stored = StoredCut { location: self.storage.fingerprint(), cut: cut.number, collections };
@@ -198,7 +199,7 @@ impl Worker<'_> {
 
     /// Records the backup in the catalog, and lets the cluster drop the changes that are stored now.
     async fn release_changes(&self, cut: &Cut) -> Result<(), BackupError> {
-        let stored = Some((cut.number, cut.time_ms));
+        let stored = Some((cut.number, cut.time_ms, cut.epoch().unwrap_or(0)));
         match self.client.renew_chain(&cut.chain, &cut.positions, self.options.record_for, stored).await {
             // The cut is complete all the same. The next run starts a new chain.
             Err(BackupError::ChainLost) => Ok(()),

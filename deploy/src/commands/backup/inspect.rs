@@ -1,6 +1,7 @@
 //! `borough backup list` and `borough backup verify`, which need no cluster.
 
 use anyhow::{Result, ensure};
+use borough_backup::format::Damage;
 use borough_backup::{Chain, CutSummary};
 use borough_proto::http_api::format_time;
 use futures::TryStreamExt as _;
@@ -41,12 +42,17 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
         // older release can only have run earlier.
         let mut cuts =
             chain.read(&storage, (first..end).filter(move |&cut| cut <= first + 1 || cut >= recent));
+        let mut last = None;
         while let Some(read) = cuts.try_next().await? {
             let read = match read {
-                Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.unseal(cut).await?),
+                Ok((cut, _)) if storage.has_private_key(&cut.keys) => Ok(storage.decrypt(cut).await?),
                 read => read.map(|(cut, _)| cut),
             };
-            let read = read.map(|cut| CutSummary::from(&cut));
+            let read = match read {
+                Ok(cut) => Damage::split(storage.complete(cut, last.take()).await)?,
+                damaged => damaged,
+            };
+            let read = read.map(|cut| CutSummary::from(&*last.insert(cut)));
             if let Ok(cut) = &read {
                 let is_hidden = (first + 1..recent).contains(&cut.cut);
                 let number = if is_hidden && cut.continuous { recent - 1 } else { cut.cut };
@@ -68,6 +74,8 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
                 Err(damage) => damaged.push(damage.to_string()),
             }
         }
+        // The cuts that build on a damaged one name it again.
+        damaged.dedup();
         if !damaged.is_empty() && chain.is_gone(&storage).await? {
             say(&format!("chain {} was deleted during the listing", chain.name));
         } else {

@@ -46,6 +46,7 @@ pub async fn restore(
         remaining_expiry: args.expiry == Expiry::Remaining,
         pin: args.pin.as_deref(),
         even_if_erased: args.even_if_erased,
+        definitions: args.definitions.map(Into::into),
         typed_time: args.at.as_ref().map(|at| at.text.as_str()),
         typed_until: args.until.as_ref().map(|until| until.text.as_str()),
         flags: super::storage_flags(&args.source.bucket)?,

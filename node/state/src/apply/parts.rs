@@ -84,6 +84,8 @@ pub(crate) struct EntryState {
     /// The work and the rows that the entry has spent on listing orphans.
     pub listing_work: u64,
     pub listing_rows: usize,
+    /// The revision of the seek that is changing a backlog right now, or 0.
+    pub seek: u64,
 }
 
 impl EntryState {

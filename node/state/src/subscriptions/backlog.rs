@@ -80,7 +80,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         for queue in self.queues_of(record) {
             if queue.replayed.is_some_and(|replayed| replayed < record.position) {
                 let mut queue = Queue::clone(&queue);
+                self.entry.seek = queue.info.seek_revision;
                 self.replay(&mut queue, record)?;
+                self.entry.seek = 0;
                 self.store_queue(queue);
             } else if queue.events == 0 || record.position < position_of(queue.first) {
                 continue;
@@ -131,6 +133,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// First removes the entries before the seek's time, then queues the retained records after it.
     pub(super) fn continue_seek(&mut self, mut queue: Queue) -> Result<(), StoreError> {
         let Some(replayed) = queue.replayed else { return Ok(()) };
+        self.entry.seek = queue.info.seek_revision;
         if self.remove_oldest(&mut queue, is_skipped)? < WINDOW && self.remove_skipped(&mut queue)? {
             let records = self.changes_after(replayed, WINDOW)?;
             for record in &records {
@@ -139,6 +142,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             queue.replayed =
                 records.last().map(|last| last.position).filter(|&last| last < queue.seek_position);
         }
+        self.entry.seek = 0;
         self.store_queue(queue);
         Ok(())
     }

@@ -15,7 +15,8 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{Shell, one_node};
+use super::{Shell, encrypted, one_node};
+use crate::events::subscriptions::Queue;
 
 const WALLETS: u32 = 8;
 const COLLECTIONS: [&str; 3] = ["wallets", "lists", "cards"];
@@ -99,7 +100,7 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
     to.fails(&format!("restore --from @ --at {last}"), "does not have the changes since cut 2").await?;
     from.fails(&format!("restore --from @ --at {too_early}"), "before the first backup").await?;
     from.fails("restore --from @ --at 2999-01-01", "in the future").await?;
-    from.says(&format!("restore --from @ --at {last} --collection cards"), "those of cut 2").await?;
+    from.says(&format!("restore --from @ --at {last} --collection cards"), "restored the state of").await?;
     ensure!(from.export("cards").await?.contains("record"), "the deleted collection is empty");
     from.says("backup list --from @", "can restore any time from").await?;
     check_eq!(from.cuts().await?.len(), 4, "the restore backs up the moment and its result");
@@ -108,7 +109,37 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
         to.says(&format!("restore --from @ --at {time_ms} --replace"), "restored the state of").await?;
         check_eq!(state(&to).await?, expected, "at {time_ms}");
     }
-    to.ok("cluster check --indexes").await.map(drop)
+    to.ok("cluster check --indexes").await?;
+    Box::pin(definitions(source, target)).await
+}
+
+/// Within a chain and across a bridge, with encryption.
+async fn definitions(source: &Cluster, target: &Cluster) -> Result<()> {
+    let (key, _) = encrypted::keygen(source, "moments.key").await?;
+    let from = Shell::new(source, "definitions").with("BOROUGH_KEY_FILE", key);
+    let (source_http, http) = (&source.http(), &target.http());
+    let to = from.with("BOROUGH_ROUTER", http.base());
+    from.ok("backup run --to @").await?;
+    for (name, next) in [("brief", "backup run --to @"), ("bridged", "backup run --to @ --full")] {
+        let queue = Queue::new(source_http, name, json!({})).await?;
+        queue.add("a", 1).await?;
+        let plain = moment().await?;
+        from.ok(&format!("index create {name} n --field n:number --unique --wait")).await?;
+        queue.add("b", 2).await?;
+        let indexed = moment().await?;
+        from.ok(&format!("subscription seek {name} --time now")).await?;
+        let sought = moment().await?;
+        queue.wait_at_most("events", 0).await?;
+        from.ok(&format!("collection delete {name} --yes")).await?;
+        from.ok(next).await?;
+        for (time_ms, has_index, jobs) in [(plain, false, 1), (indexed, true, 2), (sought, true, 0)] {
+            to.ok(&format!("restore --from @ --at {time_ms} --collection {name} --replace")).await?;
+            let index = http.get(&format!("/admin/v1/collections/{name}/indexes/n"));
+            index.expect(if has_index { 200 } else { 404 }).await?;
+            check_eq!(Queue::at(http, name).backlog("events").await?, jobs, "at {time_ms}");
+        }
+    }
+    from.ok("backup verify --from @ --deep").await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -274,13 +274,12 @@ async fn recreated(shell: &Shell) -> Result<()> {
     .await?;
     shell.ok("collection delete brief --yes").await?;
     let line = format!("restore --from @ --partition id --at {brief} --yes");
-    shell.says(&line, "a collection that no cut has").await?;
+    shell.fails(&line, "collection brief has been deleted").await?;
 
     let emptied = run(&RECREATE).await?;
-    shell
-        .says(&format!("restore --from @ --partition id --at {emptied} --dry-run"), "t was replaced")
-        .await?;
-    let printed = shell.says(&line, "t: add 1").await?;
+    let dry_run = format!("restore --from @ --partition id --at {emptied} --dry-run");
+    shell.says(&dry_run, "nothing to restore").await?;
+    let printed = shell.says(&format!("{line} --collection t"), "t: add 1").await?;
     let (_, undo) = printed.rsplit_once("with --at ").context("no time to undo it")?;
     shell.says(&format!("restore --from @ --partition id --at {} --yes", undo.trim()), "delete 1").await?;
 

@@ -60,7 +60,7 @@ async fn a_chain_is_reported_and_expires(cluster: &Cluster, client: &BackupClien
     let (http, node) = (cluster.http(), cluster.nodes.first().context("node")?);
     let start = client.start_chain("chain", HOUR).await?;
     let time_ms = client.cut("chain").await?.time_ms - 5000;
-    client.renew_chain("chain", &start, HOUR, Some((7, time_ms))).await?;
+    client.renew_chain("chain", &start, HOUR, Some((7, time_ms, 0))).await?;
     let status = http.get("/admin/v1/cluster").expect(200).await?.json()?;
     assert_eq!(status.get("backup"), Some(&json!({"chain": "chain", "cut": 7, "timeMs": time_ms})));
     ensure!(node.metric("borough_cluster_backup_age_seconds").await? >= Some(5.0));

@@ -113,7 +113,7 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     let connection = borough_backup::connect(source.seeds(), None, None, HEAL_LIMIT)?;
     let (client, minute) = (&connection.client, Duration::from_secs(60));
     let start = client.start_chain("chain", minute).await?;
-    client.renew_chain("chain", &start, minute, Some((9, now_ms() + YEAR_MS))).await?;
+    client.renew_chain("chain", &start, minute, Some((9, now_ms() + YEAR_MS, 0))).await?;
     let status = http.get("/admin/v1/cluster").expect(200).await?.json()?;
     ensure!(status["conditions"].to_string().contains("backup is dated in the future"), "{status}");
 

@@ -1,5 +1,6 @@
 //! Backups of a subscription under random work, and what a restore does to its shard.
 
+use borough_proto::format::Feature;
 use borough_proto::positions::{HashRange, Positions};
 
 use super::*;
@@ -21,6 +22,10 @@ impl World {
     }
 
     pub(super) fn backlog_changes(&self, after: u64, through: u64) -> Vec<wire::BacklogChange> {
+        self.recorded(after, through).iter().filter_map(|record| backup::change_of(record).unwrap()).collect()
+    }
+
+    fn recorded(&self, after: u64, through: u64) -> Vec<wire::ChangeRecord> {
         let query = Query {
             range: HashRange::ALL,
             filter: wire::ChangeFilter { all: true, ..Default::default() },
@@ -30,8 +35,7 @@ impl World {
             limit_bytes: usize::MAX,
         };
         let rules = Rules::load(&self.shard.view, &self.shard.header()).unwrap();
-        let page = read_page(&self.shard.view, &rules, &query, self.position()).unwrap();
-        page.records.iter().filter_map(|record| backup::change_of(record).unwrap()).collect()
+        read_page(&self.shard.view, &rules, &query, self.position()).unwrap().records
     }
 
     /// A shard in which the subscription is being restored, on the collection [`RESTORED`].
@@ -108,6 +112,28 @@ proptest! {
         target.pending = expected;
         target.check();
         target.remove();
+    }
+}
+
+#[test]
+fn only_the_changes_of_a_seek_name_it() {
+    for format in [Feature::DefinitionHistory.format_before(), Feature::DefinitionHistory.format()] {
+        let mut world = World { format, ..World::new() };
+        world.write(vec![put("a", "{}")]);
+        let start = world.start_backup();
+        let mut expected = Vec::new();
+        for time_ms in [u64::MAX, 0] {
+            world.seek(Some(time_ms), false);
+            expected.push(if Feature::DefinitionHistory.is_in(format) {
+                world.queue().info.seek_revision
+            } else {
+                0
+            });
+        }
+        world.write(vec![put("b", "{}")]);
+        expected.push(0);
+        let records = world.recorded(start, world.position());
+        assert_eq!(Vec::from_iter(records.iter().map(|record| record.seek)), expected);
     }
 }
 

@@ -161,6 +161,8 @@ pub enum Feature {
     RecordedPromotion,
     /// Backup chains outlive a restore, and the cluster map lists what they lack.
     ChainGaps,
+    /// The meta group records the changes of definitions for backups, and a backlog's change names the seek that made it.
+    DefinitionHistory,
     /// A chain's next cut copies the restored collections, and the catalog remembers each location's last cut.
     RestoredPages,
     /// The catalog lists the unfinished restores in place.
@@ -300,6 +302,7 @@ impl Feature {
             | Self::DroppedResponses
             | Self::PartitionRestore => V7,
             Self::TextBounds
+            | Self::DefinitionHistory
             | Self::RestoredPages
             | Self::RecordedRestores
             | Self::UnicodeFolding
@@ -416,6 +419,7 @@ pub(crate) const GAINS: [(u32, &[&str]); 6] = [
             "new indexes that ignore case in all alphabets",
             "reporting unfinished restores in place, and resuming them with the same times",
             "incremental backups of restored collections, and noticing that backups have vanished",
+            "restoring the definitions of any moment, and storing only their changes in backups",
             "comparing `id < \"98\"` as text in `if`, however the id is stored",
             "new indexes that also order the documents without their fields",
             "cascades that delete no document with other targets",

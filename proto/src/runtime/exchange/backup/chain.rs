@@ -26,7 +26,7 @@ impl BackupClient {
         Positions::try_from(steps).map_err(|error| BackupError::Unavailable(error.to_string()))
     }
 
-    /// Keeps the changes after `positions` for another `keep`. `stored` is the number and time of a finished cut.
+    /// Keeps the changes after `positions` for another `keep`. `stored` is the number, time and epoch of a finished cut.
     ///
     /// # Errors
     /// [`BackupError::ChainLost`] if the chain has ended.
@@ -35,10 +35,10 @@ impl BackupClient {
         chain: &str,
         positions: &Positions,
         keep: Duration,
-        stored: Option<(u64, u64)>,
+        stored: Option<(u64, u64, u64)>,
     ) -> Result<(), BackupError> {
-        let (cut, time_ms) = stored.unwrap_or_default();
-        let last = wire::LastBackup { chain: chain.to_owned(), cut, time_ms };
+        let (cut, time_ms, epoch) = stored.unwrap_or_default();
+        let last = wire::LastBackup { chain: chain.to_owned(), cut, time_ms, epoch };
         self.change(chain, keep, Action::RenewChain(last)).await?;
         self.hold(chain, Some(positions.into()), keep).await.map(drop)
     }
@@ -119,6 +119,19 @@ impl BackupClient {
     /// [`BackupError::Unavailable`] names the shard without a leader, or the setting to raise.
     pub async fn cut(&self, chain: &str) -> Result<wire::Cut, BackupError> {
         Ok(self.call(None, Call::Cut(chain.to_owned())).await?.cut.unwrap_or_default())
+    }
+
+    /// The changes of definitions between the cuts with these epochs, unless the cluster has dropped some. Format 8.
+    ///
+    /// # Errors
+    /// [`BackupError`].
+    pub async fn definition_changes(
+        &self,
+        after: u64,
+        through: u64,
+    ) -> Result<Option<Vec<wire::DefinitionChange>>, BackupError> {
+        let reply = self.call(None, Call::History(wire::ReadHistory { after, through })).await?;
+        Ok(reply.history.map(|history| history.changes))
     }
 
     /// The documents and idempotency records of a hash range, while they change.
