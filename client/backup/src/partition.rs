@@ -10,13 +10,15 @@
 //! 4. [`apply`] compares the documents again, and writes the differences.
 //! 5. [`finish`] tells the cluster that the restore has ended.
 //!
-//! The writes are ordinary ones, so indexes and later backups need nothing special. Each is conditional on the version
+//! The writes are ordinary ones with a mark, so indexes and later backups need nothing special. Each is conditional on the version
 //! that was compared, and no deletion cascades. No progress is stored, because a second run finds only what still differs.
 
 mod changes;
 mod erasure;
+mod events;
 mod fields;
 mod history;
+mod jobs;
 mod live;
 mod order;
 mod resume;
@@ -40,6 +42,8 @@ use serde::Serialize;
 
 use self::changes::Changes;
 pub use self::erasure::check_erasure_again;
+pub use self::events::Effects;
+use self::events::Marks;
 use self::history::{History, Reader};
 pub use self::resume::{abandon, finish};
 use self::spill::Spill;
@@ -73,6 +77,8 @@ pub struct Options<'a> {
     pub even_if_erased: bool,
     /// The cut to go by, if the backups cannot tell whether a collection had been replaced at a moment.
     pub definitions: Option<Side>,
+    /// Also send the events to the subscriptions that are limited by type.
+    pub all_subscriptions: bool,
     /// The words that named the two times, by which a repeated command is recognized.
     pub typed_time: Option<&'a str>,
     pub typed_until: Option<&'a str>,
@@ -149,8 +155,8 @@ pub struct Preview {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<String>,
     pub collections: BTreeMap<String, Counts>,
-    /// How many events each subscription would get, by its name.
-    pub subscriptions: BTreeMap<String, u64>,
+    #[serde(flatten)]
+    pub effects: Effects,
     /// Why collections are not restored, although they may differ.
     #[serde(skip)]
     pub uncompared: Vec<String>,
@@ -164,6 +170,8 @@ pub struct Preview {
     histories: Spill<History>,
     #[serde(skip)]
     partial: Spill<Transaction>,
+    #[serde(skip)]
+    marks: Marks,
     /// The first cut that was not searched for an erasure. `None` with `even_if_erased`, which needs no second search.
     #[serde(skip)]
     unsearched_cut: Option<u64>,
@@ -185,11 +193,11 @@ impl Preview {
 #[derive(Default)]
 struct Tally {
     collections: BTreeMap<String, Counts>,
-    subscriptions: BTreeMap<String, u64>,
+    effects: Effects,
 }
 
 impl Tally {
-    fn add(&mut self, map: &ClusterMap, difference: &Difference) {
+    fn add(&mut self, marks: &Marks, difference: &Difference) {
         if difference.kept.is_some() {
             self.collections.entry(difference.collection.clone()).or_default().keep += 1;
         }
@@ -203,13 +211,7 @@ impl Tally {
             ChangeKind::Deleted => counts.delete += 1,
             _ => counts.change += 1,
         }
-        for subscription in &map.wire().subscriptions {
-            if subscription.collection == difference.key.collection
-                && subscription.kinds().any(|wanted| wanted == kind)
-            {
-                *self.subscriptions.entry(subscription.name.clone()).or_default() += 1;
-            }
-        }
+        marks.count(difference, &mut self.effects);
     }
 }
 
@@ -261,13 +263,16 @@ pub async fn preview(
         histories,
         ..Preview::default()
     };
+    preview.marks =
+        Box::pin(Marks::read(client, storage, &start, &preview, options.all_subscriptions, observer)).await?;
     let mut tally = Tally::default();
     let count = |difference: &Difference| {
-        tally.add(&map, difference);
+        tally.add(&preview.marks, difference);
         transactions::add(&mut parts, difference, &options.fields)
     };
     Box::pin(compare(client, &preview, count)).await?;
-    (preview.collections, preview.subscriptions) = (tally.collections, tally.subscriptions);
+    preview.marks.check(&tally.effects)?;
+    (preview.collections, preview.effects) = (tally.collections, tally.effects);
     preview.partial = transactions::partial(parts)?;
     if let Some(id) = options.id {
         let next_cut = Box::pin(erasure::check(client, storage, &start, id, options, observer)).await?;

@@ -143,6 +143,9 @@ pub struct RestoreArgs {
     /// In a dry run, print each document as it is and as it would be, as JSON lines
     #[arg(long, requires = "dry_run", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
     pub documents: bool,
+    /// Also send the events of a restore in place to subscriptions that are limited by type, so that their jobs run again
+    #[arg(long, requires = "in_place", conflicts_with_all = ["rename", "replace", "no_subscriptions"])]
+    pub all_subscriptions: bool,
     /// Restore in place without asking
     #[arg(long, short)]
     pub yes: bool,

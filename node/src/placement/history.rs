@@ -116,7 +116,7 @@ impl History {
             && let Some(hold) = chains.get_mut(&last.chain)
         {
             // The cut after one without an epoch stores no changes.
-            *hold = if last.epoch == 0 { map.epoch } else { last.epoch.min(map.epoch) };
+            *hold = if last.epoch == 0 { map.epoch } else { last.epoch.min(map.epoch).max(*hold) };
         }
     }
 

@@ -96,6 +96,7 @@ pub fn describe(
     );
     words.extend(options.fields.iter().map(|field| format!("--fields={field}")));
     words.extend(options.remaining_expiry.then(|| "--expiry=remaining".to_owned()));
+    words.extend(options.all_subscriptions.then(|| "--all-subscriptions".to_owned()));
     words.extend(options.even_if_erased.then(|| "--even-if-erased".to_owned()));
     words.extend(options.definitions.map(|side| side.flag().to_owned()));
     InPlaceRestore {

@@ -14,6 +14,7 @@ use borough_proto::wire::{self, Document, OpStatus, op::Action};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 
+use super::events::Marks;
 use super::history::History;
 use super::live::{self, PARALLEL_CALLS};
 use super::order::{self, Group};
@@ -155,11 +156,12 @@ impl Pass<'_> {
         report: &mut impl FnMut(Unrestored),
     ) -> Result<()> {
         let (client, map) = (self.client, &*self.client.map().await?);
+        let marks = &self.preview.marks;
         let (writes, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.is_write());
         others.into_iter().filter_map(Difference::unrestored).for_each(&mut *report);
         for round in order::rounds(&map.wire().indexes, &writes) {
             let batches = live::batches(map, round, BATCH_BYTES, describe);
-            let sent = Vec::from_iter(batches.iter().map(|batch| Box::pin(send(client, map, batch))));
+            let sent = Vec::from_iter(batches.iter().map(|batch| Box::pin(send(client, map, marks, batch))));
             let outcomes: Vec<_> =
                 futures::stream::iter(sent).buffered(PARALLEL_CALLS).boxed().try_collect().await?;
             for (one, outcome) in batches.iter().flatten().flatten().zip(outcomes.into_iter().flatten()) {
@@ -190,13 +192,20 @@ fn describe<'g>(group: &'g Group<'_>) -> (&'g str, usize) {
 }
 
 /// Returns an outcome for each write of the batch.
-async fn send(client: &BackupClient, map: &ClusterMap, batch: &[Group<'_>]) -> Result<Vec<Outcome>> {
+async fn send(
+    client: &BackupClient,
+    map: &ClusterMap,
+    marks: &Marks,
+    batch: &[Group<'_>],
+) -> Result<Vec<Outcome>> {
     let all = |outcome| vec![outcome; batch.iter().map(Vec::len).sum()];
     if batch.iter().any(|group| group.len() > TRANSACTION_OPS_MAX || bytes(group) > GROUP_BYTES_MAX) {
         return Ok(all(Outcome::Refused(GROUP_TOO_LARGE.to_owned())));
     }
-    let unit =
-        |group: &Group<'_>| wire::Unit { ops: group.iter().copied().map(op).collect(), ..Default::default() };
+    let unit = |group: &Group<'_>| wire::Unit {
+        ops: group.iter().map(|one| op(one, marks)).collect(),
+        ..Default::default()
+    };
     let units = batch.iter().map(unit).collect();
     let replies = match client.write_documents(units).await {
         Ok(replies) => replies,
@@ -221,21 +230,20 @@ async fn send(client: &BackupClient, map: &ClusterMap, batch: &[Group<'_>]) -> R
 }
 
 /// The write that restores a document, on condition that it is still as it was read.
-fn op(difference: &Difference) -> wire::Op {
+fn op(difference: &Difference, marks: &Marks) -> wire::Op {
     let wire::DocumentKey { collection, id, sort } = difference.key.clone();
     let if_match = Vec::from_iter(difference.live.as_ref().map(|live| live.version));
     let precondition =
         Some(wire::Precondition { if_absent: if_match.is_empty(), if_match, ..Default::default() });
-    let op = wire::Op { collection, id, sort, precondition, ..Default::default() };
+    let (restored, no_cascade) = (marks.of(difference), difference.wanted.is_none());
+    let options = Some(Box::new(wire::OpOptions { restored, no_cascade, ..Default::default() }));
+    let op = wire::Op { collection, id, sort, precondition, options, ..Default::default() };
     match &difference.wanted {
         Some(Document { body, flags, expires_ms, .. }) => {
             let action = Some(Action::Put(wire::Put { document: body.clone(), flags: *flags }));
             wire::Op { action, expires_ms: *expires_ms, ttl_ms: expires_ms.map(|_| 0), ..op }
         }
-        None => {
-            let options = Some(Box::new(wire::OpOptions { no_cascade: true, ..Default::default() }));
-            wire::Op { action: Some(Action::Delete(wire::Delete {})), options, ..op }
-        }
+        None => wire::Op { action: Some(Action::Delete(wire::Delete {})), ..op },
     }
 }
 

@@ -157,9 +157,9 @@ pub(super) fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collecti
     let found = chosen.first_mut().with_context(|| {
         let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
         format!(
-            "cut {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier time \
+            "the backup of {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier time \
              with --cut or --at",
-            cut.number
+            format_time(cut.time_ms)
         )
     })?;
     // A copy that requires preconditions would refuse the application's deletions of whole partitions.

@@ -47,6 +47,7 @@ pub async fn restore(
         pin: args.pin.as_deref(),
         even_if_erased: args.even_if_erased,
         definitions: args.definitions.map(Into::into),
+        all_subscriptions: args.all_subscriptions,
         typed_time: args.at.as_ref().map(|at| at.text.as_str()),
         typed_until: args.until.as_ref().map(|until| until.text.as_str()),
         flags: super::storage_flags(&args.source.bucket)?,
@@ -129,6 +130,10 @@ fn conclude(kept: u64, skipped: u64, preview: &Preview) -> Result<()> {
             preview.until.is_none().then_some("without --until, that also overwrites the newer writes"),
         );
     }
+    if !preview.effects.doubtful_jobs.is_empty() {
+        problems.push("could not tell whether some delayed jobs have run".to_owned());
+        hints.push("to queue such a job, write its document again");
+    }
     if !preview.uncompared.is_empty() {
         problems
             .push(format!("could not compare {}", counted(preview.uncompared.len() as u64, "collection")));
@@ -205,8 +210,17 @@ fn describe(preview: &Preview) -> String {
             text += &format!(", keep {keep}");
         }
     }
-    for (name, &events) in &preview.subscriptions {
-        text += &format!("\n  subscription {name} gets {}", counted(events, "event"));
+    let effects = &preview.effects;
+    for (counts, before, noun, after) in [
+        (&effects.subscriptions, " gets", "event", ""),
+        (&effects.withheld, " is limited by type, and does not get", "event", " without --all-subscriptions"),
+        (&effects.queued_jobs, ":", "delayed job", " will run with the restored documents"),
+        (&effects.cancelled_jobs, ":", "delayed job", " will be cancelled"),
+        (&effects.doubtful_jobs, ":", "overdue job", " may have run, and will not be queued again"),
+    ] {
+        for (name, &count) in counts {
+            text += &format!("\n  subscription {name}{before} {}{after}", counted(count, noun));
+        }
     }
     text
 }

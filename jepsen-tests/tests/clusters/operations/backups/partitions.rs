@@ -1,5 +1,7 @@
 //! Restores of one partition in place.
 
+mod marks;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
@@ -114,6 +116,8 @@ async fn guards() -> Result<()> {
         )
         .await;
     cases.run("a repeated command keeps its interval", Box::pin(intervals::repeated(cluster, shell))).await;
+    cases.run("job queues get no events", Box::pin(marks::events(cluster))).await;
+    cases.run("only the jobs that never ran are queued", Box::pin(marks::delayed_jobs(cluster))).await;
     cases.run("an erased id is refused", Box::pin(erased(shell))).await;
     cases.run("so is one that is erased after the preview", Box::pin(erased_late(cluster, shell))).await;
     cases.run("other ids' changes are not read", Box::pin(unread(cluster))).await;

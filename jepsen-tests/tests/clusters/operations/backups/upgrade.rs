@@ -5,7 +5,7 @@ use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, binary};
 use jepsen_tests::wait::until;
 
-use super::{Shell, encrypted, printed};
+use super::{Shell, encrypted, moment, printed};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the latest release's binary in JEPSEN_OTHER_BIN"]
@@ -36,11 +36,13 @@ async fn a_released_job_and_standby_keep_working() -> Result<()> {
     }
     primary.wait_whole(HEAL_LIMIT).await?;
 
+    Box::pin(unrecorded_definitions(&Shell::new(&primary, "unrecorded"))).await?;
     from.ok("put users 2 {}").await?;
     from.ok("restore --from @ --collection users --as a").await?;
     old_job("second", "backup run --to @", "cut 2").await?;
     printed(&follower, "installed cut 2 ", 1).await?;
 
+    Box::pin(unmarked_events(&Shell::new(&primary, "unmarked"))).await?;
     until(HEAL_LIMIT, "the upgrade", || from.ok("cluster upgrade")).await?;
     from.ok("restore --from @ --collection users --as c").await?;
     old_job("third", "backup run --to @", "incremental").await?;
@@ -53,4 +55,26 @@ async fn a_released_job_and_standby_keep_working() -> Result<()> {
     to.ok("standby promote --from @").await?;
     to.ok("get c 2").await?;
     to.ok("get d 2").await.map(drop)
+}
+
+/// The released data format cannot mark a restore's events, so job queues would get them.
+async fn unmarked_events(shell: &Shell) -> Result<()> {
+    shell.ok("put users 3 {}").await?;
+    shell.ok("subscription create mail --collection users --type created").await?;
+    shell.ok("backup run --to @").await?;
+    shell.ok("delete users 3").await?;
+    let line = "restore --from @ --cut 1 --partition 3 --collection users --yes";
+    shell.fails(line, "run `borough cluster upgrade`, or add --all-subscriptions").await?;
+    shell.says(&format!("{line} --all-subscriptions"), "subscription mail gets 1 event").await.map(drop)
+}
+
+/// The released data format does not record when definitions change.
+async fn unrecorded_definitions(shell: &Shell) -> Result<()> {
+    shell.ok("collection create people").await?;
+    shell.ok("backup run --to @").await?;
+    shell.ok("index create people email --field email --unique --wait").await?;
+    let line = format!("restore --from @ --at {} --collection people --as then", moment().await?);
+    shell.fails(&line, "index email of people was created").await?;
+    shell.ok(&format!("{line} --definitions later")).await?;
+    shell.says("index list then", "email").await.map(drop)
 }
