@@ -23,7 +23,7 @@ use crate::plan::Plan;
 use crate::{Event, Observer, Storage};
 
 /// The erasures after one point. The default has none and finds none, which is what `--even-if-erased` needs.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Erasures {
     /// By the hash of their ids.
     found: HashMap<u64, Vec<Erasure>>,
@@ -34,13 +34,13 @@ pub(crate) struct Erasures {
     warned: BTreeSet<String>,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct Erasure {
     id: String,
     scope: Scope,
 }
 
-#[derive(Debug, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 enum Scope {
     Everywhere,
     Collection(String),

@@ -16,7 +16,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use anyhow::{Result, ensure};
 use borough_proto::positions::{HashRange, Positions};
@@ -40,8 +40,6 @@ pub(crate) struct Moment {
     pub epoch: u64,
     /// How many of the writes up to the moment an erasure has since turned into removals.
     pub erased_writes: u64,
-    /// The times of the increment's erasures after the moment, by the hash of their ids.
-    pub later_erasures: HashMap<u64, u64>,
 }
 
 impl Moment {
@@ -97,8 +95,6 @@ impl Survey {
             self.moment.subscriptions.extend(events.map(|event| event.subscription));
             self.moment.epoch = self.moment.epoch.max(origin.seek);
             self.moment.erased_writes += u64::from(origin.erased);
-        } else if origin.is_erasure {
-            self.moment.later_erasures.insert(*record.hashes().start(), origin.stamp_ms);
         } else if let Some((part, collection)) = origin.part.zip(collection) {
             let (hash, position) = (*record.hashes().start(), position(record, origin));
             self.late_parts.push(LatePart { part, hash, position, collection });

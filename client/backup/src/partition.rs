@@ -6,9 +6,10 @@
 //!
 //! 1. [`preview`] finds the changed documents and counts the differences, which the operator then confirms.
 //! 2. [`save`] backs up the present state, so that the restore can itself be undone.
-//! 3. [`check_erasure_again`] refuses an id that has been erased since the preview.
+//! 3. [`Preview::add_late_erasures`] leaves out what has been erased since the preview.
 //! 4. [`apply`] compares the documents again, and writes the differences.
 //! 5. [`finish`] tells the cluster that the restore has ended.
+//! 6. [`Preview::check_concurrent_erasures`] names the ids that were erased during the writes.
 //!
 //! The writes are ordinary ones with a mark, so indexes and later backups need nothing special. Each is conditional on the version
 //! that was compared, and no deletion cascades. No progress is stored, because a second run finds only what still differs.
@@ -41,7 +42,6 @@ use borough_proto::wire::{self, ChangeKind, Document};
 use serde::Serialize;
 
 use self::changes::Changes;
-pub use self::erasure::check_erasure_again;
 pub use self::events::Effects;
 use self::events::Marks;
 use self::history::{History, Reader};
@@ -50,6 +50,7 @@ use self::spill::Spill;
 use self::targets::Target;
 pub use self::transactions::Transaction;
 pub use self::write::{Unrestored, apply, save};
+use crate::erasures::Erasures;
 use crate::plan::{Plan, Purpose, Side};
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
@@ -73,7 +74,7 @@ pub struct Options<'a> {
     pub remaining_expiry: bool,
     /// Refuse unless the cut's file has this SHA-256.
     pub pin: Option<&'a str>,
-    /// Only warn if the id was erased after that point, instead of refusing.
+    /// Also restore what was erased after that point.
     pub even_if_erased: bool,
     /// The cut to go by, if the backups cannot tell whether a collection had been replaced at a moment.
     pub definitions: Option<Side>,
@@ -157,6 +158,8 @@ pub struct Preview {
     pub collections: BTreeMap<String, Counts>,
     #[serde(flatten)]
     pub effects: Effects,
+    /// The documents that are left out, because they have been erased.
+    pub erased: u64,
     /// Why collections are not restored, although they may differ.
     #[serde(skip)]
     pub uncompared: Vec<String>,
@@ -172,9 +175,8 @@ pub struct Preview {
     partial: Spill<Transaction>,
     #[serde(skip)]
     marks: Marks,
-    /// The first cut that was not searched for an erasure. `None` with `even_if_erased`, which needs no second search.
     #[serde(skip)]
-    unsearched_cut: Option<u64>,
+    erasures: Erasures,
 }
 
 impl Preview {
@@ -265,6 +267,7 @@ pub async fn preview(
     };
     preview.marks =
         Box::pin(Marks::read(client, storage, &start, &preview, options.all_subscriptions, observer)).await?;
+    Box::pin(preview.find_erasures(client, storage, (&start, options), observer)).await?;
     let mut tally = Tally::default();
     let count = |difference: &Difference| {
         tally.add(&preview.marks, difference);
@@ -274,10 +277,6 @@ pub async fn preview(
     preview.marks.check(&tally.effects)?;
     (preview.collections, preview.effects) = (tally.collections, tally.effects);
     preview.partial = transactions::partial(parts)?;
-    if let Some(id) = options.id {
-        let next_cut = Box::pin(erasure::check(client, storage, &start, id, options, observer)).await?;
-        preview.unsearched_cut = (!options.even_if_erased).then_some(next_cut);
-    }
     Ok(preview)
 }
 

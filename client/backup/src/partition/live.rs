@@ -77,7 +77,7 @@ pub async fn differences(
             queue.extend((!unread.is_empty()).then_some(unread));
             for (history, live) in batch.into_iter().zip(found) {
                 let states = [&history.before, &history.after, &live].map(Option::as_ref);
-                let (wanted, kept) = if history.is_change() {
+                let (wanted, kept) = if history.is_change() && !preview.is_erased(&history) {
                     revert(states, &preview.fields, now_ms)
                 } else {
                     (live.clone(), None)

@@ -58,7 +58,7 @@ pub async fn restore(
         event => output.show(event),
     };
     let client = &connection.client;
-    let preview = Box::pin(partition::preview(client, storage, &options, &observer)).await?;
+    let mut preview = Box::pin(partition::preview(client, storage, &options, &observer)).await?;
     output.clear();
     report.preview(&preview, if args.dry_run || args.source.json { usize::MAX } else { TRANSACTIONS_MAX })?;
     let (mut kept, mut skipped) = (0, 0);
@@ -93,7 +93,7 @@ pub async fn restore(
             warn("these backups cannot undo this, unless you first run `borough backup run`");
         }
         ensure!(args.yes || terminal::confirm("Write these changes?")?, "nothing was changed");
-        Box::pin(partition::check_erasure_again(client, storage, &preview)).await?;
+        Box::pin(preview.add_late_erasures(client, storage, &observer)).await?;
         if let Some(time) = &undo_time {
             let how = if args.until.is_some() {
                 "the present state can be restored"
@@ -109,9 +109,10 @@ pub async fn restore(
     Box::pin(partition::finish(client, &preview, result.is_ok(), &observer)).await;
     if will_write {
         let id = args.partition.as_deref();
-        let fields = json!({"partition": id, "written": written, "kept": kept, "skipped": skipped, "undoTime": undo_time});
+        let fields = json!({"partition": id, "written": written, "kept": kept, "skipped": skipped, "erased": preview.erased, "undoTime": undo_time});
         let whose = id.map(|id| format!(" of {id:?}")).unwrap_or_default();
         report.line("restored", &fields, &format!("restored {}{whose}", counted(written, "document")));
+        Box::pin(preview.check_concurrent_erasures(client, storage, &observer)).await?;
     }
     result
 }
@@ -194,6 +195,9 @@ fn describe(preview: &Preview) -> String {
     let mut text = match changes {
         _ if preview.collections.is_empty() && !preview.uncompared.is_empty() => {
             "no differences in the collections that could be compared".to_owned()
+        }
+        _ if preview.collections.is_empty() && preview.erased > 0 => {
+            "nothing to restore but erased data".to_owned()
         }
         Some(changes) if preview.collections.is_empty() => {
             format!("nothing to restore: no {changes} are left to undo")

@@ -118,7 +118,7 @@ async fn guards() -> Result<()> {
     cases.run("a repeated command keeps its interval", Box::pin(intervals::repeated(cluster, shell))).await;
     cases.run("job queues get no events", Box::pin(marks::events(cluster))).await;
     cases.run("only the jobs that never ran are queued", Box::pin(marks::delayed_jobs(cluster))).await;
-    cases.run("an erased id is refused", Box::pin(erased(shell))).await;
+    cases.run("an erased id is left out", Box::pin(erased(shell))).await;
     cases.run("so is one that is erased after the preview", Box::pin(erased_late(cluster, shell))).await;
     cases.run("other ids' changes are not read", Box::pin(unread(cluster))).await;
     cases.run("deletions make room within a quota", Box::pin(quota(cluster, shell))).await;
@@ -196,16 +196,22 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
 
 async fn erased(shell: &Shell) -> Result<()> {
     shell.ok("put wallets ada {}").await?;
+    shell.ok("put lists ada --sort a {}").await?;
     let earlier = moment().await?;
     shell.ok("backup run --to @").await?;
     let later = moment().await?;
     shell.ok("delete-all ada --collection wallets --erase").await?;
+    shell.ok("delete lists ada --sort a").await?;
     // The erasure is first in the cluster, then in the moment's own increment, and then in a later one.
     for time_ms in [earlier, later, earlier] {
         shell
-            .fails(&format!("restore --from @ --partition ada --at {time_ms} --yes"), "was erased at")
+            .says(&format!("restore --from @ --partition ada --at {time_ms} --yes"), "left out 1 document")
             .await?;
+        shell.fails("get wallets ada", "").await?;
     }
+    shell.ok("get lists ada --sort a").await?;
+    let undo = format!("restore --from @ --collection wallets --at {later} --until now --yes");
+    shell.says(&undo, "left out 1 document").await?;
     shell.says("restore --from @ --partition ada --at now", "nothing to restore").await?;
     shell.ok(&format!("restore --from @ --partition ada --at {later} --yes --even-if-erased")).await?;
     shell.ok("get wallets ada").await.map(drop)
@@ -217,12 +223,16 @@ async fn erased_late(cluster: &Cluster, shell: &Shell) -> Result<()> {
     shell.ok("delete wallets grace").await?;
     let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
     let (client, storage) = (&connection.client, &Storage::directory(&shell.backup)?);
-    let preview = partition::preview(client, storage, &options, &drop).await?;
-    partition::check_erasure_again(client, storage, &preview).await?;
+    let mut preview = partition::preview(client, storage, &options, &drop).await?;
+    let mut overtaken = partition::preview(client, storage, &options, &drop).await?;
+    overtaken.check_concurrent_erasures(client, storage, &drop).await?;
     shell.ok("delete-all grace --collection wallets --erase").await?;
-    let refusal =
-        partition::check_erasure_again(client, storage, &preview).await.err().context("not refused")?;
-    ensure!(refusal.to_string().contains("was erased at"), "{refusal}");
+    preview.add_late_erasures(client, storage, &drop).await?;
+    check_eq!((preview.erased, partition::apply(client, &preview, &drop, drop).await?), (1, 0));
+    partition::finish(client, &preview, true, &drop).await;
+    let error =
+        overtaken.check_concurrent_erasures(client, storage, &drop).await.err().context("not reported")?;
+    ensure!(error.to_string().contains("grace"), "{error}");
     Ok(())
 }
 
