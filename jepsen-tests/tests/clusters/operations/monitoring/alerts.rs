@@ -172,6 +172,9 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     prometheus.expect(&["CollectionNearQuota"]).await?;
     crate::slow::remedies::tokens::create_aged(&cluster, "shop", 89).await?;
     prometheus.expect(&["TokenExpires"]).await?;
+    Box::pin(crate::operations::backups::unfinished::begin(&cluster, "stopped", Duration::ZERO)).await?;
+    prometheus.expect(&["RestoreUnfinished"]).await?;
+    cluster.http().delete("/admin/v1/collections/stopped").expect(204).await?;
     Box::pin(abandoned_subscription(&cluster, &mut prometheus)).await?;
     Box::pin(stalled_standby(&backups, &mut prometheus)).await?;
     prometheus.scrape_nodes(&cluster)?;

@@ -250,7 +250,13 @@ async fn harmless(trial: &mut Trial<'_>) -> Result<()> {
     http.post("/admin/v1/subscriptions/run:seek", &json!({"time": "oldest"})).expect(200).await?;
     tokens::create_aged(&trial.cluster, "old", 89).await?;
     tokens::create_aged(&trial.cluster, "early", -1).await?;
+    let restores = [("running", Duration::from_secs(1800)), ("stopped", Duration::ZERO)];
+    for (name, lease) in restores {
+        Box::pin(crate::operations::backups::unfinished::begin(&trial.cluster, name, lease)).await?;
+    }
     let kinds = [
+        Kind::RESTORE_RUNNING,
+        Kind::RESTORE_UNFINISHED,
         Kind::SHARED_ZONE,
         Kind::LEADER_ZONE_UNKNOWN,
         Kind::KEYS_EVICTED,
@@ -265,7 +271,11 @@ async fn harmless(trial: &mut Trial<'_>) -> Result<()> {
         Kind::TIME_AHEAD,
     ];
     trial.holds(&kinds, 2..=2).await?;
-    trial.recovers().await
+    trial.recovers().await?;
+    for (name, _) in restores {
+        http.delete(&format!("/admin/v1/collections/{name}")).expect(204).await?;
+    }
+    Ok(())
 }
 
 async fn absent_node(trial: &mut Trial<'_>) -> Result<()> {
