@@ -10,6 +10,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
+use borough_proto::ReplicaId;
 use borough_proto::diagnostics::OpenFiles;
 use borough_proto::exchange::memory::MemoryBudget;
 use borough_proto::http_api::EmbeddedRouter;
@@ -23,6 +24,7 @@ use crate::certificates::Register;
 use crate::clock::Standing;
 use crate::pace::Pacer;
 use crate::raft::{Groups, Reserve};
+use crate::state::revive::Holdings;
 
 pub(crate) struct Internals {
     pub pacer: Arc<Pacer>,
@@ -54,6 +56,9 @@ impl Internals {
     }
 }
 
+/// A replica's first unapplied entry, its last committed one, and the term and index of its last.
+type LogState = (u64, u64, (u64, u64));
+
 /// What the node's tasks tell the meta leader, and what they have heard back.
 #[derive(Default)]
 pub(crate) struct Reports {
@@ -76,6 +81,8 @@ pub(crate) struct Reports {
     /// What the revival that this node directs waits for, and why its last attempt at a successor's seed has failed.
     pub revival_waits: Mutex<Option<String>>,
     pub seed_failure: Mutex<Option<String>>,
+    /// What this node's replicas of lost shards hold. It is locked while a log is replayed.
+    pub survivors: Mutex<BTreeMap<ReplicaId, (LogState, Holdings)>>,
     /// Cancelled when a member says that a revival has removed this node. The node then exits.
     pub given_up: CancellationToken,
     /// The number of open files, while it is near its limit.

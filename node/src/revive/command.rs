@@ -101,6 +101,8 @@ async fn record(node: &Arc<Node>, start: Start) -> Result<(), Stop> {
         return Err(Stop::Refused(reply.refused));
     }
     crash::reached("revival-started");
+    // It may have waited for just this.
+    *node.reports().revival_waits.lock() = None;
     Ok(())
 }
 

@@ -65,7 +65,11 @@ async fn advance(node: &Arc<Node>, reviving: &wire::Reviving) {
         }
         match Box::pin(revive(node, &map)).await {
             Ok(action) => break action,
-            Err(cause) => *node.reports().revival_waits.lock() = Some(cause),
+            Err(cause) => {
+                // Under the lock, because the command clears the cause after it has changed the revival.
+                let mut waits = node.reports().revival_waits.lock();
+                *waits = (node.map.get().wire().reviving() == Some(reviving)).then_some(cause);
+            }
         }
         sleep(RETRY).await;
     };

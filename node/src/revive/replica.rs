@@ -8,6 +8,7 @@ use prost::Message as _;
 
 use crate::node::Node;
 use crate::raft::stored::{self, Payload};
+use crate::state::revive::{Holdings, Trial};
 use crate::store::{Engine as _, Space, SpaceId, StoreError};
 use crate::wal::{GroupLog, Position, WalError};
 
@@ -43,6 +44,29 @@ impl Stored {
         let committed =
             log.state().committed.map_or(0, |(_, index)| index).max(next.saturating_sub(1)).min(last.1);
         Ok(Self { space, log, last, committed, unapplied: next..logged.end, logged })
+    }
+
+    /// What it holds with its log. The result is kept, because a long log may outlast the call that asks.
+    pub fn holdings(&self, node: &Node) -> Result<Holdings, StoreError> {
+        let (replica, inputs) = (self.log.replica(), (self.unapplied.start, self.committed, self.last));
+        let mut known = node.reports().survivors.lock();
+        if let Some(&(_, holdings)) = known.get(&replica).filter(|(own, _)| *own == inputs) {
+            return Ok(holdings);
+        }
+        let replayed = Trial::new(&*self.space, self.committed).and_then(|mut trial| {
+            read_commands(&self.log, self.unapplied.clone(), &mut |index, command| {
+                trial.replay(index, &command)
+            })?;
+            Ok(trial.holdings())
+        });
+        // During a preview the replica runs. If it has applied entries meanwhile, even an error means nothing.
+        if Self::open(node, replica)?.unapplied.start != self.unapplied.start {
+            let (space, detail) = (replica.to_string(), "it is still applying entries; try again".to_owned());
+            return Err(StoreError::Engine { operation: "read the log", space, detail });
+        }
+        let holdings = replayed?;
+        known.insert(replica, (inputs, holdings));
+        Ok(holdings)
     }
 }
 

@@ -15,7 +15,6 @@ use crate::fault::crash;
 use crate::node::Node;
 use crate::placement::revival::needs_room;
 use crate::shard::Shard;
-use crate::state::load_header;
 use crate::state::revive::Seed;
 use crate::store::{Sorted, Space, StoreError};
 
@@ -32,6 +31,11 @@ pub(crate) async fn run(node: Arc<Node>) {
                 if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
                     tracing::warn!(shard = lost.id, reason, "failed to copy a lost shard; retrying");
                 }
+            }
+            if map.wire().reviving().is_none()
+                && let Some(mut known) = node.reports().survivors.try_lock()
+            {
+                known.clear();
             }
             if due.is_empty() {
                 room_min.store(0, Ordering::Relaxed);
@@ -123,7 +127,7 @@ fn copy<'a>(
         detail: detail.to_owned(),
     };
     let stored = Stored::open(node, ReplicaId(survivor.replica))?;
-    let header = load_header(&*stored.space)?;
+    let header = stored.holdings(node)?.header;
     let reserve = node.config.limits.disk_free_bytes_min;
     let spare = node.disk_free_bytes.load(Ordering::Relaxed).saturating_sub(reserve);
     // The least that any engine needs. The header does not count index rows.

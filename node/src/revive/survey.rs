@@ -15,7 +15,7 @@ use super::replica::Stored;
 use super::{seed, send};
 use crate::fencing::probe;
 use crate::node::Node;
-use crate::state::load_header;
+use crate::state::revive::Holdings;
 use crate::store::StoreError;
 use crate::transactions::unreadable;
 
@@ -108,17 +108,18 @@ async fn survivor(
     let (own, was_target) = (Arc::clone(node), map.was_target(shard));
     let reading = crate::blocking::run(move || {
         let stored = Stored::open(&own, replica)?;
-        Ok::<_, StoreError>((load_header(&*stored.space)?, stored.last, stored.committed, stored.log))
+        Ok::<_, StoreError>((stored.holdings(&own)?, stored.last, stored.log))
     });
     let stopping = |error: &dyn std::fmt::Display| Fault::new(FaultCode::ShuttingDown, error.to_string());
-    let (header, (term, index), committed, log) = match reading.await.map_err(|error| stopping(&error))? {
-        Ok(read) => read,
-        Err(error) if error.is_damage() => {
-            node.record_damage(replica, &error.to_string());
-            return Ok(None);
-        }
-        Err(error) => return Err(unreadable(&error)),
-    };
+    let (Holdings { header, position }, (term, index), log) =
+        match reading.await.map_err(|error| stopping(&error))? {
+            Ok(read) => read,
+            Err(error) if error.is_damage() => {
+                node.record_damage(replica, &error.to_string());
+                return Ok(None);
+            }
+            Err(error) => return Err(unreadable(&error)),
+        };
     // The report promises that the entries up to there are kept.
     let (sender, durable) = tokio::sync::oneshot::channel();
     log.when_durable(Box::new(move |result| drop(sender.send(result))));
@@ -129,7 +130,7 @@ async fn survivor(
         replica: replica.get(),
         term,
         index,
-        position: header.end_of(committed),
+        position,
         time_ms: header.time_ms,
         documents: header.documents,
     }))

@@ -8,11 +8,12 @@ use std::ops::Bound;
 use borough_proto::wire::{self, OpStatus, step::Kind, subscription_task::Task};
 use bytes::Bytes;
 
+use crate::apply::begin_trial;
 use crate::documents::record::Record;
 use crate::index::Index;
 use crate::reshard::Phase;
 use crate::store::{Batch, Space, StoreError};
-use crate::{Applied, Header, Memory, SLOT_MAX, begin, keys, load_header, resume};
+use crate::{Applied, Apply, Header, Memory, SLOT_MAX, begin, keys, load_header, resume};
 
 /// How many records of sessions one batch removes.
 const REMOVED_MAX: usize = 1000;
@@ -52,6 +53,52 @@ impl Shift {
             record.written_position = self.of(record.change_position());
         }
         Ok(record)
+    }
+}
+
+/// What a replica holds once the rest of its log is applied. After a restart, its engine can be far behind that.
+#[derive(Debug, Clone, Copy)]
+pub struct Holdings {
+    pub header: Header,
+    /// The last position that is known to be committed.
+    pub position: u64,
+}
+
+/// Finds the [`Holdings`] without writing anything. It keeps the entries' changes in memory, as the replica did.
+pub struct Trial<'a> {
+    apply: Apply<'a, dyn Space>,
+    committed: u64,
+    position: u64,
+}
+
+impl<'a> Trial<'a> {
+    /// `committed` is the index of the last entry that the replica knows to be committed.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    pub fn new(space: &'a dyn Space, committed: u64) -> Result<Self, StoreError> {
+        let header = load_header(space)?;
+        Ok(Self { apply: begin_trial(space, header), committed, position: header.end_of(committed) })
+    }
+
+    /// # Errors
+    /// [`StoreError`] of the engine, or `Damaged`.
+    pub fn replay(&mut self, index: u64, command: &wire::Command) -> Result<(), StoreError> {
+        let was_filling = self.apply.header.phase() == Phase::Filling;
+        self.apply.apply_entry(index, command)?;
+        // The shard has served, so the end of the split or merge that made it was committed.
+        if was_filling && self.apply.header.is_filled() {
+            self.committed = self.committed.max(index);
+        }
+        // An entry can lift all later positions.
+        if index <= self.committed {
+            self.position = self.apply.header.end_of(self.committed);
+        }
+        Ok(())
+    }
+
+    pub fn holdings(&self) -> Holdings {
+        Holdings { header: self.apply.header, position: self.position }
     }
 }
 
@@ -211,6 +258,39 @@ mod tests {
         let mut reply = apply.apply(index, &command(1, vec![unit])).unwrap();
         space.apply(apply.finish().batch).unwrap();
         reply.units.remove(0)
+    }
+
+    #[test]
+    fn a_survivor_holds_what_only_its_log_has() {
+        use wire::reshard_task::Task::{Create, Finish};
+        let space = MemoryEngine::new().open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
+        let task = |task| {
+            let reshard_task = Some(Box::new(wire::ReshardTask { id: 3, task: Some(task) }));
+            wire::Command { reshard_task, ..Default::default() }
+        };
+        let sources = vec![wire::SealedSource { position: FLOOR, ..Default::default() }];
+        let write = |id| command(1, vec![unit(vec![put(id, "{}")])]);
+        let log = [
+            task(Create(wire::CreateTarget::default())),
+            task(Finish(wire::FinishTarget { sources, ..Default::default() })),
+            write("committed"),
+            write("logged"),
+        ];
+        let holdings = |entries: usize, committed: u64| {
+            let mut trial = Trial::new(&*space, committed).unwrap();
+            (1..).zip(&log[..entries]).for_each(|(index, command)| trial.replay(index, command).unwrap());
+            trial.holdings()
+        };
+        assert!(!holdings(1, 1).header.is_filled());
+        let (unaware, aware) = (holdings(4, 0), holdings(4, 3));
+        assert_eq!((unaware.header.is_filled(), unaware.header.documents), (true, 2));
+        assert!(!load_header(&*space).unwrap().is_filled(), "the replica is only read");
+
+        let mut seed = Seed::new(&*space).unwrap();
+        (1..).zip(&log).for_each(|(index, command)| seed.replay(index, command).unwrap());
+        let (committed, logged) = (version(&*space, "committed"), version(&*space, "logged"));
+        assert!(FLOOR < unaware.position && unaware.position < committed, "{unaware:?}");
+        assert!(committed <= aware.position && aware.position < logged, "{aware:?}");
     }
 
     fn subscribed() -> wire::ClusterMap {

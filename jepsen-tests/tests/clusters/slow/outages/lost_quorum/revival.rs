@@ -188,7 +188,11 @@ async fn without_a_survivor() -> Result<()> {
     ensure!(preview.contains(lost[0].range[0].trim_start_matches("0x")), "{preview}");
     http.post("/admin/v1/cluster:revive", &json!({"nodes": [3]})).expect(409).await?;
     let (leader, request) = (cluster.meta_leader().await?, json!({"nodes": [3], "allowEmpty": true}));
-    let starting = async { http.post("/admin/v1/cluster:revive", &request).send().await.map(drop) };
+    let starting = async {
+        let answer = http.post("/admin/v1/cluster:revive", &request).send().await?;
+        ensure!(!answer.to_string().contains("--allow-empty"), "{answer}");
+        anyhow::Ok(())
+    };
     let reviving = async {
         until(HEAL_LIMIT, "the build", || http.get("/admin/v1/collections/users/indexes/name").expect(200))
             .await?;
