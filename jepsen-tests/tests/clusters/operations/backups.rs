@@ -10,6 +10,7 @@ mod failures;
 mod fixture;
 mod histories;
 mod intervals;
+mod large_catalog;
 mod lost_history;
 mod moments;
 mod partitions;
