@@ -151,6 +151,9 @@ impl Plan {
         observer(Event::Notice(format!(
             "using the definitions of cut {chosen}; these changed between cuts {first} and {last}:{list}"
         )));
+        for unknown in found.iter().filter(|one| one.collection.is_empty()) {
+            observer(Event::not_restored("collection", "", unknown.text.clone()));
+        }
         Ok(())
     }
 }

@@ -26,7 +26,7 @@ pub struct Restored {
     /// The documents that were left out, because they have been erased since.
     pub erased: u64,
     /// Everything that was asked for is back only if this is empty.
-    #[serde(rename = "notRestored")]
+    #[serde(rename = "notRestored", skip_serializing_if = "Vec::is_empty")]
     pub not_restored: Vec<NotRestored>,
 }
 
@@ -36,7 +36,7 @@ pub struct Restored {
 pub struct NotRestored {
     /// `collection`, `index`, `reference` or `subscription`.
     pub kind: &'static str,
-    /// `COLLECTION/NAME` for an index or a reference.
+    /// `COLLECTION/NAME` for an index or a reference. Empty if the backups lack even the name.
     pub name: String,
     /// Names it, and says what is wrong and what to do.
     pub message: String,
