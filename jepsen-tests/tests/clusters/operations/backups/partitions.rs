@@ -300,6 +300,6 @@ async fn recreated(shell: &Shell) -> Result<()> {
     run(&RECREATE).await?;
     let replaced = run(&[r#"put t id {"v":"new"}"#]).await?;
     shell.ok("restore --from @ --collection wallets --as t --replace").await?;
-    shell.says(&format!("restore --from @ --partition id --at {replaced} --yes"), "cannot undo").await?;
+    shell.says(&format!("restore --from @ --partition id --at {replaced} --yes"), "with --at ").await?;
     shell.says("get t id", "new").await.map(drop)
 }

@@ -39,22 +39,21 @@ async fn a_released_job_and_standby_keep_working() -> Result<()> {
     Box::pin(unrecorded_definitions(&Shell::new(&primary, "unrecorded"))).await?;
     from.ok("put users 2 {}").await?;
     from.ok("restore --from @ --collection users --as a").await?;
-    old_job("second", "backup run --to @", "cut 2").await?;
-    printed(&follower, "installed cut 2 ", 1).await?;
+    from.says("backup run --to @", ": full backup").await?;
+    old_job("second", "backup run --to @", "incremental").await?;
+    printed(&follower, "installed cut 3 ", 1).await?;
 
-    Box::pin(unmarked_events(&Shell::new(&primary, "unmarked"))).await?;
+    let other = Shell::new(&primary, "unmarked");
+    Box::pin(unmarked_events(&other)).await?;
     until(HEAL_LIMIT, "the upgrade", || from.ok("cluster upgrade")).await?;
-    from.ok("restore --from @ --collection users --as c").await?;
     old_job("third", "backup run --to @", "incremental").await?;
-    old_job("fourth", "backup run --to @ --full", "cut 4").await?;
-    printed(&follower, "installed cut 4 ", 1).await?;
-    from.ok("restore --from @ --at now --collection users --as d").await?;
-    from.ok("backup run --to @ --full").await?;
-    old_job("fifth", "backup run --to @", "incremental").await?;
-    printed(&follower, "installed cut 7 ", 1).await?;
+    // The released job cannot add a restored collection to its chain, so the nodes make it start another.
+    other.ok("restore --from @ --collection users --as b").await?;
+    old_job("fourth", "backup run --to @", ": full backup").await?;
+    printed(&follower, "installed cut 5 ", 1).await?;
     to.ok("standby promote --from @").await?;
-    to.ok("get c 2").await?;
-    to.ok("get d 2").await.map(drop)
+    to.ok("get a 1").await?;
+    to.ok("get b 2").await.map(drop)
 }
 
 /// The released data format cannot mark a restore's events, so job queues would get them.
