@@ -170,6 +170,18 @@ fn no_copy_is_left_and_keys_still_prevent_a_second_apply() {
 }
 
 #[test]
+fn its_record_names_the_scope_from_format_8() {
+    for (format, name) in [(format::V7, ""), (format::V8, "users")] {
+        let mut world = World::new(format, u64::MAX);
+        world.hold();
+        let erase = wire::Erase { scope_name: "users".to_owned(), ..world.begin(3, &[3]) };
+        assert_eq!(world.step(&erase), State::Committed);
+        let record = world.read(true).pop().unwrap();
+        assert_eq!((record.kind(), &record.key[..]), (ChangeKind::Erasure, name.as_bytes()));
+    }
+}
+
+#[test]
 fn feeds_see_the_deletion_and_backups_see_removals() {
     use ChangeKind::{Deleted, Erased, Erasure, Key};
     let mut world = World::new(format::V4, u64::MAX);
