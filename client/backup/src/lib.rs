@@ -11,10 +11,10 @@ mod erasures;
 mod event;
 pub mod format;
 mod hinted;
+#[doc(hidden)]
+pub mod in_place;
 mod keys;
 mod moment;
-#[doc(hidden)]
-pub mod partition;
 mod plan;
 mod restore;
 mod retention;

@@ -1,10 +1,10 @@
 //! `borough backup`, `borough restore`, `borough recover` and `borough standby`.
 
+mod in_place;
 mod inspect;
 mod metrics;
 mod nodes;
 mod output;
-mod partition;
 mod recover;
 mod standby;
 
@@ -175,10 +175,10 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     options.point =
         args.cut.map(Point::Cut).or(args.at.as_ref().map(|at| Point::Moment(at.time_ms))).unwrap_or_default();
     if args.abandon {
-        return Box::pin(partition::abandon(&connection, &output)).await;
+        return Box::pin(in_place::abandon(&connection, &output)).await;
     }
     if args.partition.is_some() || args.until.is_some() {
-        return Box::pin(partition::restore(&connection, &storage, options.point, &args, &output)).await;
+        return Box::pin(in_place::restore(&connection, &storage, options.point, &args, &output)).await;
     }
     options.typed_time = args.at.as_ref().map(|at| at.text.clone());
     options.storage_flags = storage_flags(&args.source.bucket)?;

@@ -19,7 +19,7 @@ use crate::wire::{self, FaultCode, backup_change::Action, backup_request::Call};
 use crate::{ClusterMap, NodeId, ShardId};
 
 mod chain;
-mod partition;
+mod in_place;
 mod restore;
 
 pub use chain::Records;

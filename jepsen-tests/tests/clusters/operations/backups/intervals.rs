@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::{Point, Storage, partition};
+use borough_backup::{Point, Storage, in_place};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::wait::until;
@@ -167,7 +167,7 @@ pub async fn repeated(cluster: &Cluster, shell: &Shell) -> Result<()> {
     let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
     let (client, storage) = (&connection.client, &Storage::directory(&shell.backup)?);
     let typed_time = start.to_string();
-    let options = partition::Options {
+    let options = in_place::Options {
         point: Point::Moment(start),
         until_ms: Some(end),
         typed_until: Some("now"),
@@ -175,11 +175,11 @@ pub async fn repeated(cluster: &Cluster, shell: &Shell) -> Result<()> {
         collections: vec!["seats"],
         ..Default::default()
     };
-    let preview = Box::pin(partition::preview(client, storage, &options, &drop)).await?;
+    let preview = Box::pin(in_place::preview(client, storage, &options, &drop)).await?;
     shell.ok(r#"put seats later {"row":"1"}"#).await?;
     // This stops like a killed command, whose lease has run out.
     let stop = async || {
-        Box::pin(partition::apply(client, &preview, &drop, drop)).await?;
+        Box::pin(in_place::apply(client, &preview, &drop, drop)).await?;
         let name = client.in_place_restores().await?.pop().context("not recorded")?.name;
         client.lease(&name, "restore", Duration::ZERO).await?;
         until(HEAL_LIMIT, "a condition", || shell.fails("doctor", "--collection=seats`, or abandon it")).await

@@ -5,7 +5,7 @@ mod marks;
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::{Point, Storage, partition};
+use borough_backup::{Point, Storage, in_place};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
@@ -160,8 +160,8 @@ async fn cycles(cluster: &Cluster, shell: &Shell) -> Result<()> {
     Ok(())
 }
 
-fn options(id: &str, point: Point) -> partition::Options<'_> {
-    partition::Options { id: Some(id), point, ..Default::default() }
+fn options(id: &str, point: Point) -> in_place::Options<'_> {
+    in_place::Options { id: Some(id), point, ..Default::default() }
 }
 
 async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
@@ -174,12 +174,12 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
     let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
     let options = options("busy", point);
     let preview =
-        partition::preview(&connection.client, &Storage::directory(&shell.backup)?, &options, &drop).await?;
+        in_place::preview(&connection.client, &Storage::directory(&shell.backup)?, &options, &drop).await?;
     put(shell, "busy", &[("cards", "edited", json!({"list": "used"}))]).await?;
     // The second time, it is as if the replies had been lost.
     for _ in 0..2 {
         let mut skipped = Vec::new();
-        Box::pin(partition::apply(&connection.client, &preview, &drop, |one| skipped.push(one))).await?;
+        Box::pin(in_place::apply(&connection.client, &preview, &drop, |one| skipped.push(one))).await?;
         skipped.sort_by(|one, other| one.sort.cmp(&other.sort));
         check_eq!(
             Vec::from_iter(skipped.iter().flat_map(|one| one.sort.as_deref())),
@@ -189,7 +189,7 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
             ensure!(one.reason.contains(reason), "{one:?}");
         }
     }
-    Box::pin(partition::finish(&connection.client, &preview, false, &drop)).await;
+    Box::pin(in_place::finish(&connection.client, &preview, false, &drop)).await;
     shell.ok("get cards busy --sort fine").await?;
     shell.says("get cards busy --sort edited", "used").await.map(drop)
 }
@@ -223,13 +223,13 @@ async fn erased_late(cluster: &Cluster, shell: &Shell) -> Result<()> {
     shell.ok("delete wallets grace").await?;
     let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
     let (client, storage) = (&connection.client, &Storage::directory(&shell.backup)?);
-    let mut preview = partition::preview(client, storage, &options, &drop).await?;
-    let mut overtaken = partition::preview(client, storage, &options, &drop).await?;
+    let mut preview = in_place::preview(client, storage, &options, &drop).await?;
+    let mut overtaken = in_place::preview(client, storage, &options, &drop).await?;
     overtaken.check_concurrent_erasures(client, storage, &drop).await?;
     shell.ok("delete-all grace --collection wallets --erase").await?;
     preview.add_late_erasures(client, storage, &drop).await?;
-    check_eq!((preview.erased, partition::apply(client, &preview, &drop, drop).await?), (1, 0));
-    partition::finish(client, &preview, true, &drop).await;
+    check_eq!((preview.erased, in_place::apply(client, &preview, &drop, drop).await?), (1, 0));
+    in_place::finish(client, &preview, true, &drop).await;
     let error =
         overtaken.check_concurrent_erasures(client, storage, &drop).await.err().context("not reported")?;
     ensure!(error.to_string().contains("grace"), "{error}");

@@ -78,7 +78,7 @@ pub fn step_of(record: &CopyRecord) -> Option<Step> {
 
 /// Adds the changes of a document that the restore covers. Only the `chosen` fields are undone, unless there are none.
 pub fn add(parts: &mut Spill<Transaction>, difference: &Difference, chosen: &[String]) -> Result<()> {
-    let Difference { collection, key, live, history, kept, .. } = difference;
+    let Difference { collection, key, history, kept, .. } = difference;
     if history.steps.iter().all(|step| step.transaction.is_none()) {
         return Ok(());
     }
@@ -88,7 +88,7 @@ pub fn add(parts: &mut Spill<Transaction>, difference: &Difference, chosen: &[St
     let mut digest =
         fields::digest(history.before.as_ref().map(|before| &*before.body).unwrap_or_default(), chosen);
     let has_fields = history.before.is_some() && history.after.is_some();
-    let goes_back = history.is_change() && (kept.is_none() || (live.is_some() && difference.is_write()));
+    let goes_back = history.is_change() && (kept.is_none() || difference.is_write());
     for step in steps {
         let is_chosen =
             chosen.is_empty() || (std::mem::replace(&mut digest, step.digest) != step.digest && has_fields);

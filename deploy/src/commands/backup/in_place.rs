@@ -1,7 +1,7 @@
 //! `borough restore` with `--partition` or `--until`: shows the preview, asks, and reports what was not restored.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::partition::{self, Counts, Difference, Options, Preview, Unrestored};
+use borough_backup::in_place::{self, Counts, Difference, Options, Preview, Unrestored};
 use borough_backup::{Connection, Event, Point, Storage};
 use borough_proto::document::present;
 use borough_proto::http_api::format_time;
@@ -20,7 +20,7 @@ use crate::terminal;
 const TRANSACTIONS_MAX: usize = 20;
 
 pub async fn abandon(connection: &Connection, output: &Output) -> Result<()> {
-    let commands = Box::pin(partition::abandon(&connection.client)).await?;
+    let commands = Box::pin(in_place::abandon(&connection.client)).await?;
     ensure!(
         !commands.is_empty(),
         "no restore in place is unfinished\nhint: to abandon a restore of whole collections, delete them"
@@ -58,14 +58,14 @@ pub async fn restore(
         event => output.show(event),
     };
     let client = &connection.client;
-    let mut preview = Box::pin(partition::preview(client, storage, &options, &observer)).await?;
+    let mut preview = Box::pin(in_place::preview(client, storage, &options, &observer)).await?;
     output.clear();
     report.preview(&preview, if args.dry_run || args.source.json { usize::MAX } else { TRANSACTIONS_MAX })?;
     let (mut kept, mut skipped) = (0, 0);
     let mut list = |one: Unrestored| {
         let (event, count) = if one.is_skipped { ("skipped", &mut skipped) } else { ("kept", &mut kept) };
         *count += 1;
-        let document = partition::label(&one.collection, &one.id, one.sort.as_deref());
+        let document = in_place::label(&one.collection, &one.id, one.sort.as_deref());
         report.line(event, &one, &format!("{event} {document}: {}", one.reason));
     };
     let will_write = !args.dry_run && preview.writes() > 0;
@@ -77,7 +77,7 @@ pub async fn restore(
             difference.unrestored().into_iter().for_each(&mut list);
             Ok(())
         };
-        Box::pin(partition::compare(client, &preview, visit)).await?;
+        Box::pin(in_place::compare(client, &preview, visit)).await?;
     }
     if args.dry_run {
         return conclude(0, 0, &preview);
@@ -88,7 +88,7 @@ pub async fn restore(
             args.yes || terminal::is_interactive(),
             "nothing was changed\nhint: to restore without a terminal, add --yes"
         );
-        undo_time = partition::save(client, storage, &preview, &observer).await.map(format_time);
+        undo_time = in_place::save(client, storage, &preview, &observer).await.map(format_time);
         if undo_time.is_none() {
             warn("these backups cannot undo this, unless you first run `borough backup run`");
         }
@@ -102,11 +102,11 @@ pub async fn restore(
             };
             output.notice(&format!("{how} with --at {time}"));
         }
-        let applied = Box::pin(partition::apply(client, &preview, &observer, list)).await;
+        let applied = Box::pin(in_place::apply(client, &preview, &observer, list)).await;
         written = applied.context("the documents are only partly restored; run the same command again")?;
     }
     let result = conclude(kept, skipped, &preview);
-    Box::pin(partition::finish(client, &preview, result.is_ok(), &observer)).await;
+    Box::pin(in_place::finish(client, &preview, result.is_ok(), &observer)).await;
     if will_write {
         let id = args.partition.as_deref();
         let fields = json!({"partition": id, "written": written, "kept": kept, "skipped": skipped, "erased": preview.erased, "undoTime": undo_time});
