@@ -298,7 +298,7 @@ impl<'a> Worker<'a> {
     async fn start_chain(&self) -> Result<Chain> {
         let old = self.newest_chain().await?;
         if !self.options.full {
-            self.refuse_vanished(old.as_ref()).await?;
+            self.refuse_vanished().await?;
         }
         if old.as_ref().is_some_and(|old| old.head.as_ref().is_ok_and(|head| self.has_other_keys(head))) {
             let keys = self.storage.keys.fingerprints().join(" and ");
@@ -320,14 +320,16 @@ impl<'a> Worker<'a> {
 
     /// Fails if the location lacks the last cut that was stored there. New backups would probably fill the disk below
     /// a mount point, and be hidden once the right disk is back.
-    async fn refuse_vanished(&self, newest: Option<&Chain>) -> Result<()> {
+    async fn refuse_vanished(&self) -> Result<()> {
         let last = match self.client.last_cut_in(&self.storage.fingerprint()).await? {
             // Below data format 8, the cluster does not remember.
             0 => self.stored.as_ref().map_or(0, |stored| stored.cut),
             last => last,
         };
+        // A run that was writing when the disk went away has left a chain without cuts.
+        let found = Chain::all(self.storage).await?.iter().filter_map(Chain::last).max();
         ensure!(
-            newest.map_or(1, Chain::next_first) > last,
+            found.unwrap_or(0) >= last,
             hinted(
                 format!("backups have vanished from {}, where cut {last} was stored", self.storage),
                 "check the location, and that its disk is mounted; to start afresh there, run the backup once with --full"

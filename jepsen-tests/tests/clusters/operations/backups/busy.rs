@@ -96,7 +96,11 @@ async fn a_job_leaves_no_gaps(cluster: &Cluster) -> Result<()> {
     let time_ms = moment().await?;
     shell.ok("delete copy 1").await?;
     shell.says(&format!("restore --from @ --partition 1 --at {time_ms} --yes"), "restored 1").await?;
+    let away = cluster.dir().join("away");
+    std::fs::rename(&shell.backup, &away)?;
+    printed(&job, "its disk is mounted", 1).await?;
     ensure!(job.terminate(HEAL_LIMIT).await?.success());
+    std::fs::rename(away, &shell.backup)?;
 
     for _ in 0..3 {
         write().await?;

@@ -145,6 +145,9 @@ pub async fn unmounted(cluster: &Cluster) -> Result<()> {
     fs::remove_dir_all(&shell.backup)?;
     fs::create_dir(&shell.backup)?;
     shell.fails("backup run --to @", "where cut 2 was stored").await?;
+    // What a full backup leaves if the disk is unmounted meanwhile.
+    fs::create_dir(shell.backup.join("000003-20260301T000000Z-00000000"))?;
+    shell.fails("backup run --to @", "where cut 2 was stored").await?;
     until(HEAL_LIMIT, "a warning", || shell.says("doctor", "backups have vanished")).await?;
     fs::remove_dir_all(&shell.backup)?;
     let line = "backup run --to @ --full --one-off --json";
