@@ -41,11 +41,13 @@ pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Obs
     let Ok(cluster) = newest.head.as_ref().map(Head::cluster_id) else { return Ok(false) };
     // A chain that may be another cluster's is left to the operator.
     chains.retain(|chain| chain.head.as_ref().is_ok_and(|head| head.deleted || head.cluster_id() == cluster));
-    let expired = expired(storage, &chains, keep, now_ms, observer).await?;
+    let mut expired = expired(storage, &chains, keep, now_ms, observer).await?;
+    expired.sort_by_key(|chain| (!chain.is_deleted(), chain.cuts.start));
     let followed = followed_cut(storage, now_ms).await?;
+    // The chains after a held one stay too, because a restore searches them for erasures.
     for chain in expired {
         if is_held(storage, chain, followed, now_ms, observer).await? {
-            continue;
+            break;
         }
         if !std::mem::replace(&mut verified, true) {
             let mut report = Report::default();
@@ -56,7 +58,7 @@ pub async fn prune(storage: &Storage, keep: Duration, now_ms: u64, observer: Obs
             }
             // A restore may have started meanwhile.
             if is_held(storage, chain, followed, now_ms, observer).await? {
-                continue;
+                break;
             }
         }
         delete(storage, &chain.name).await?;

@@ -245,6 +245,10 @@ async fn only_old_unused_chains_are_deleted_and_only_if_the_newest_is_intact() {
         backup.storage.write(file, Vec::new()).await.unwrap();
     }
     assert_eq!(backup.prune(Duration::MAX).await.unwrap(), [1, 4, 7]);
+    let oldest = format!("{}/restores/x", chains[0].name);
+    backup.storage.write(&oldest, Vec::new()).await.unwrap();
+    assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), [1, 4, 7]);
+    backup.storage.delete(&oldest).await.unwrap();
     assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), [4, 7]);
     for file in [mark, chains[2].cut_file(8)] {
         backup.storage.delete(&file).await.unwrap();
