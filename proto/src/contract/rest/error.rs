@@ -280,7 +280,7 @@ problems! {
     TooLarge = "too-large", 413, "Too large";
     TargetTooLong = "target-too-long", 414, "Request target too long";
     UnsupportedMediaType = "unsupported-media-type", 415, "Unsupported content type";
-    IdempotencyKeyReused = "idempotency-key-reused", 422, "Idempotency key already used";
+    IdempotencyKeyReused = "idempotency-key-reused", 422, "Idempotency key reused with another request";
     InvalidMerge = "invalid-merge", 422, "The patch cannot be applied";
     PreconditionRequired = "precondition-required", 428, "The collection requires a precondition";
     HeadTooLarge = "head-too-large", 431, "Request head too large";
