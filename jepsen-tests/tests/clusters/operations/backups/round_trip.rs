@@ -110,8 +110,7 @@ pub async fn expiry(cluster: &Cluster) -> Result<()> {
     }
     check_eq!(expires("absolute").await?, expires("timed").await?);
     ensure!(expires("remaining").await? > expires("timed").await?);
-    // Restored documents are in no chain.
-    shell.says("backup run --to @ --one-off", "leaves out the restored copy").await?;
+    shell.says("backup run --to @ --one-off", "incremental").await?;
     shell.says("backup run --to @ --one-off", "starting a new chain").await.map(drop)
 }
 
