@@ -14,6 +14,8 @@ use super::observe::Observed;
 
 /// The most documents that an operation lists as needing repair.
 const NAMED_MAX: usize = 100;
+/// The newest operations whose builds the status names, for the list of operations.
+const NEWEST_NAMED_MAX: usize = 200;
 
 fn is_complete(progress: &IndexProgress) -> bool {
     progress.built && progress.violations == 0
@@ -90,24 +92,32 @@ pub fn misfits<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -
     reports(map, observed, index).into_iter().flat_map(|shard| &shard.bad_values).collect()
 }
 
+/// The builds among the `shown` operations and the newest ones.
+fn to_name<'c>(
+    catalog: &'c wire::Catalog,
+    shown: &[OperationStatus],
+) -> impl Iterator<Item = &'c wire::Operation> {
+    let shown = shown.iter().filter_map(|status| catalog.find_operation(status.id.parse().ok()?));
+    let all = shown.chain(catalog.operations.iter().rev().take(NEWEST_NAMED_MAX));
+    all.filter(|operation| operation.kind() == wire::OperationKind::Index)
+}
+
 /// By operation id, the names that builds have recorded. They never change.
 #[doc(hidden)]
-pub fn recorded_names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
-    let named = catalog.operations.iter().filter(|build| !build.index_name.is_empty());
+pub fn recorded_names(catalog: &wire::Catalog, shown: &[OperationStatus]) -> BTreeMap<String, String> {
+    let named = to_name(catalog, shown).filter(|build| !build.index_name.is_empty());
     named.map(|build| (build.id.to_string(), build.index_name.clone())).collect()
 }
 
 /// Also names the builds from before format 5, while their indexes exist.
 #[doc(hidden)]
-pub fn names(catalog: &wire::Catalog) -> BTreeMap<String, String> {
+pub fn names(catalog: &wire::Catalog, shown: &[OperationStatus]) -> BTreeMap<String, String> {
     let from_map = |build: &wire::Operation| {
         let map = catalog.map.as_ref()?;
-        let index = map.find_index(build.index)?;
-        Some((build.id.to_string(), indexes::name(map, index)?))
+        Some((build.id.to_string(), indexes::name(map, map.find_index(build.index)?)?))
     };
-    let is_unnamed =
-        |build: &&wire::Operation| build.kind() == wire::OperationKind::Index && build.index_name.is_empty();
-    catalog.operations.iter().filter(is_unnamed).filter_map(from_map).chain(recorded_names(catalog)).collect()
+    let unnamed = to_name(catalog, shown).filter(|build| build.index_name.is_empty());
+    unnamed.filter_map(from_map).chain(recorded_names(catalog, shown)).collect()
 }
 
 /// Fills in the progress of a build, counting shards as moves.
@@ -289,10 +299,10 @@ mod tests {
             let catalog = &mut building(format);
             let id = catalog.operations.last().unwrap().id.to_string();
             let named = BTreeMap::from([(id, "users/main".to_owned())]);
-            assert_eq!(names(catalog), named);
+            assert_eq!(names(catalog, &[]), named);
             let index = catalog.map.as_ref().unwrap().indexes.first().cloned();
             record(catalog, Some(Change::Index(wire::IndexChange { index, delete: true, stamp_ms: 0 })));
-            assert_eq!(names(catalog), if format == format::V5 { named } else { BTreeMap::new() });
+            assert_eq!(names(catalog, &[]), if format == format::V5 { named } else { BTreeMap::new() });
         }
     }
 

@@ -6,12 +6,16 @@ use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{CacheStatus, ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
 use borough_proto::{NodeId, ShardId, wire};
 
+use super::catalog::indexes::is_open_build;
 use super::catalog::operations::is_open;
 use super::observe::{Health, Observed};
-use super::progress;
+use super::{builds, progress};
 
 /// Ended operations in the status document.
 const ENDED_SHOWN: usize = 10;
+/// The oldest open builds in it, besides those that documents block. The document is made several times a second, and
+/// a restore can start thousands of builds.
+const BUILDS_SHOWN: usize = 100;
 
 /// The document of `GET /admin/v1/cluster`.
 pub fn document(catalog: &wire::Catalog, observed: &Observed) -> ClusterStatus {
@@ -49,10 +53,17 @@ pub fn document(catalog: &wire::Catalog, observed: &Observed) -> ClusterStatus {
 
 /// The running operations and the most recently ended ones, newest first.
 fn operations(catalog: &wire::Catalog, observed: &Observed) -> Vec<OperationStatus> {
+    let first_left_out =
+        catalog.operations.iter().filter(|operation| is_open_build(operation)).nth(BUILDS_SHOWN);
+    let is_left_out = |operation: &wire::Operation| {
+        is_open_build(operation)
+            && first_left_out.is_some_and(|first| operation.id >= first.id)
+            && catalog.map.as_ref().is_some_and(|map| builds::blocking(map, observed, operation.index) == 0)
+    };
     let mut ended = 0;
     let shown = catalog.operations.iter().rev().filter(|operation| {
         ended += usize::from(!is_open(operation));
-        is_open(operation) || ended <= ENDED_SHOWN
+        if is_open(operation) { !is_left_out(operation) } else { ended <= ENDED_SHOWN }
     });
     shown.map(|operation| progress::status(catalog, operation, observed, false)).collect()
 }

@@ -35,9 +35,9 @@ const RECORD_MAX: Duration = Duration::from_secs(5);
 const TRANSFER_REST: Duration = Duration::from_secs(3);
 /// Every change stores the whole catalog. Resting for this long per open build keeps the number of changes from growing
 /// with the number of builds.
-const REST_PER_BUILD: Duration = Duration::from_micros(250);
+const REST_PER_BUILD: Duration = Duration::from_millis(1);
 /// Writes of misfits wait during some rounds, so those must not last long.
-const BUILD_REST_MAX: Duration = Duration::from_secs(3);
+const BUILD_REST_MAX: Duration = Duration::from_secs(5);
 
 /// Groups that are worked on, and groups whose leader was just moved.
 #[derive(Default)]

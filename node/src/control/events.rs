@@ -58,7 +58,7 @@ impl Recorder {
         };
         let catalog = node.catalog.shared();
         let status = conditions::repeated_status(node, &catalog, &mut self.definitions);
-        let names = builds::recorded_names(&catalog);
+        let names = builds::recorded_names(&catalog, &status.base.operations);
         events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
         let mut raised = status.conditions.unwrap_or_default();
         // Events and logs would keep an id after its erasure.

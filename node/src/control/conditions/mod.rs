@@ -47,7 +47,7 @@ const CONDITIONS_MAX: usize = 200;
 
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| {
-        let names = builds::names(facts.catalog);
+        let names = builds::names(facts.catalog, &facts.status.operations);
         let found =
             conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms);
         revival::name_in(facts, found)
@@ -143,7 +143,7 @@ fn assemble(
 ) -> ClusterDetails {
     let mut details = ClusterDetails::default();
     details.base = status::document(catalog, observed);
-    details.index_builds = builds::names(catalog);
+    details.index_builds = builds::names(catalog, &details.base.operations);
     details.backup = catalog.last_backup.as_ref().map(Into::into);
     details.erased_through = purge::erased_through_ms(catalog, now_ms).map(format_time);
     let starting = details.base.nodes.iter().filter(|node| node.state == "starting");

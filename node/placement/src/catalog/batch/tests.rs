@@ -108,6 +108,8 @@ fn the_most_collections_are_defined_and_built_in_few_changes() {
         let indexes = map.indexes.iter().rev().map(built).collect();
         let replicas = vec![wire::ReplicaReport { replica: 1, leader: true, indexes, ..Default::default() }];
         observed.report(wire::NodeReport { node: 1, replicas, ..Default::default() });
+        let shown = crate::status::document(&catalog, &observed).operations;
+        assert_eq!((shown.len(), builds::names(&catalog, &shown).len()), (100, 300), "the status is bounded");
         let due = builds::changes(&catalog, &map, &observed);
         record_all(&mut catalog, due);
     }
