@@ -18,6 +18,7 @@ use crate::state::copy::{self, Selection};
 use crate::state::subscriptions::backup as backlogs;
 use crate::state::{self, View as _, install};
 use crate::store::StoreError;
+use crate::subscriptions::Subscription;
 use crate::transactions::{Host, Leader, scan, unreadable};
 
 /// A reply ends with the record that passes this.
@@ -55,13 +56,29 @@ fn selection(leader: &Leader, hashes: RangeInclusive<u64>) -> Selection {
     Selection { collections, hashes, shard, bytes_max: PAGE_BYTES as usize }
 }
 
+/// A shard hears of the end of a restore a little after the catalog. Until then, pages leave out the restored backlogs,
+/// and no change record would make up for that.
+async fn open_restored_backlogs(leader: &Leader, deadline: Instant) -> Result<(), Fault> {
+    let map = leader.map();
+    for info in map.wire().subscriptions.iter().filter(|info| !info.restoring) {
+        if leader.machine().queues.borrow().get(info.id).is_some_and(|queue| queue.info.restoring) {
+            Subscription { node: leader.node(), leader, id: info.id, deadline }.define(info).await?;
+        }
+    }
+    Ok(())
+}
+
 /// # Errors
 /// When this replica no longer leads or cannot be read.
 pub async fn page(
     leader: &Leader,
     hashes: RangeInclusive<u64>,
     page: wire::ReadPage,
+    deadline: Instant,
 ) -> Result<wire::BackupReply, Fault> {
+    if backlogs::is_cursor(&page.cursor) {
+        Box::pin(open_restored_backlogs(leader, deadline)).await?;
+    }
     let (mut selection, now_ms) = (selection(leader, hashes), leader.now_ms());
     if leader.node().pacer().share() < 1.0 {
         selection.bytes_max = SHORT_PAGE_BYTES;

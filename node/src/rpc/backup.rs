@@ -154,7 +154,7 @@ impl BackupService {
             Some(Call::History(read)) => cut::history(&self.node, read).await,
             Some(Call::Hold(hold)) => chains::hold(&self.node, &leader()?, hold, deadline).await,
             Some(Call::Page(page)) => {
-                self.paced(Box::pin(source::page(&leader()?, first..=last, page))).await
+                self.paced(Box::pin(source::page(&leader()?, first..=last, page, deadline))).await
             }
             Some(Call::Changes(read)) => {
                 if !Feature::ChainGaps.is_in(format) && would_miss_gap(map.wire(), &read.chain) {

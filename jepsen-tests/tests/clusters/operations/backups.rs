@@ -45,6 +45,7 @@ async fn commands() -> Result<()> {
     cases.run("expiry is absolute or remaining", round_trip::expiry(target)).await;
     cases.run("backups in all formats are restored", fixture::restore(target)).await;
     cases.run("queued events are restored", queues::every_cut(source, target)).await;
+    cases.run("the backup right after a restore has its events", queues::just_restored(target)).await;
     cases.run("delayed jobs are restored", queues::delayed(target)).await;
     cases.run("documents that expired since the cut give events", queues::expiry(target)).await;
     cases.run("damage is named, refused and replaced", failures::damage(target)).await;

@@ -123,3 +123,26 @@ pub async fn delayed(cluster: &Cluster) -> Result<()> {
     check_eq!((numbers(&queue.take(1).await?), queue.backlog("waiting").await?), (vec![json!(2)], 0));
     Ok(())
 }
+
+/// The shards open the restored subscriptions one by one, while the restore already backs up its result.
+pub async fn just_restored(cluster: &Cluster) -> Result<()> {
+    let (shell, http) = (Shell::new(cluster, "opened"), &cluster.http());
+    let names = Vec::from_iter((0..12).map(|number| format!("opened-{number}")));
+    http.create_collection("opened", &json!({})).await?;
+    for name in &names {
+        http.put(&format!("/admin/v1/subscriptions/{name}"), &json!({"collection": "opened"}))
+            .expect(201)
+            .await?;
+    }
+    for id in 0..6 {
+        http.put(&format!("/v1/opened/{id}"), &json!({})).expect(201).await?;
+    }
+    shell.ok("backup run --to @").await?;
+    for _ in 0..2 {
+        shell.ok("restore --from @ --at now --collection opened --replace").await?;
+    }
+    for name in &names {
+        check_eq!(Queue::at(http, name).backlog("events").await?, 6, "{name}");
+    }
+    http.delete("/admin/v1/collections/opened").expect(204).await.map(drop)
+}
