@@ -6,7 +6,7 @@
 //!
 //! 1. [`preview`] finds the changed documents and counts the differences, which the operator then confirms.
 //! 2. [`save`] backs up the present state, so that the restore can itself be undone.
-//! 3. [`Preview::add_late_erasures`] leaves out what has been erased since the preview.
+//! 3. [`Preview::add_later_changes`] and [`Preview::add_late_erasures`] catch up on what has happened since the preview.
 //! 4. [`apply`] compares the documents again, and writes the differences.
 //! 5. [`finish`] tells the cluster that the restore has ended.
 //! 6. [`Preview::check_concurrent_erasures`] names the ids that were erased during the writes.
@@ -20,6 +20,7 @@ mod events;
 mod fields;
 mod history;
 mod jobs;
+mod later;
 mod live;
 mod order;
 mod resume;
@@ -167,6 +168,9 @@ pub struct Preview {
     fields: Vec<String>,
     #[serde(skip)]
     record: wire::InPlaceRestore,
+    /// The plan for the end of the interval.
+    #[serde(skip)]
+    end: Option<Box<Plan>>,
     #[serde(skip)]
     targets: Vec<Target>,
     #[serde(skip)]
@@ -227,8 +231,8 @@ pub async fn preview(
     check(&*client.map().await?, options)?;
     let (point, until_ms, started_ms) =
         Box::pin(resume::interval(client, storage, options, observer)).await?;
-    let (start, end) = Box::pin(plans(client, storage, options, (point, until_ms), observer)).await?;
-    let (map, end) = (client.map().await?, end.as_deref());
+    let (start, end_plan) = Box::pin(plans(client, storage, options, (point, until_ms), observer)).await?;
+    let (map, end) = (client.map().await?, end_plan.as_deref());
     let changes = match end {
         Some(_) => Some(Box::pin(Changes::new(client, storage, &start, end)).await?),
         // The changes of another cluster do not lead to these documents.
@@ -261,10 +265,12 @@ pub async fn preview(
         record: resume::describe(storage, options, &start, until_ms, started_ms),
         uncompared,
         fields: options.fields.clone(),
+        end: end_plan,
         targets,
         histories,
         ..Preview::default()
     };
+    Box::pin(preview.add_later_changes(client, storage, observer)).await?;
     preview.marks =
         Box::pin(Marks::read(client, storage, &start, &preview, options.all_subscriptions, observer)).await?;
     Box::pin(preview.find_erasures(client, storage, (&start, options), observer)).await?;

@@ -79,8 +79,24 @@ impl<'a> Changes<'a> {
         Ok(Self { client, storage, start, end, files, newest, is_complete, restored })
     }
 
+    /// Skips the other files from now on.
+    pub fn retain_files(&mut self, is_needed: impl FnMut(&DataFile) -> bool) {
+        self.files.retain(is_needed);
+    }
+
     /// Visits the records in no particular order. With an `id`, it skips most of those of other ids.
     pub async fn visit(
+        &self,
+        id: Option<&str>,
+        observer: Observer<'_>,
+        mut visit: impl FnMut(CopyRecord) -> Result<()>,
+    ) -> Result<()> {
+        Box::pin(self.visit_stored(id, observer, &mut visit)).await?;
+        Box::pin(self.visit_held(id, visit)).await
+    }
+
+    /// Visits the records that are in the backups.
+    pub async fn visit_stored(
         &self,
         id: Option<&str>,
         observer: Observer<'_>,
@@ -95,9 +111,17 @@ impl<'a> Changes<'a> {
             if is_earlier { Ok(()) } else { visit(record) }
         };
         Box::pin(read_files(self.storage, self.end.unwrap_or(&unfiltered), files, observer, visit_later))
-            .await?;
+            .await
+    }
+
+    /// Visits the records that the cluster holds for the next backup.
+    pub async fn visit_held(
+        &self,
+        id: Option<&str>,
+        mut visit: impl FnMut(CopyRecord) -> Result<()>,
+    ) -> Result<()> {
         let Some(last) = &self.newest else { return Ok(()) };
-        let (hashes, now) = match hash {
+        let (hashes, now) = match id.map(hash_id) {
             Some(hash) => (hash..=hash, Box::pin(self.client.position_of(hash)).await?),
             None => (0..=u64::MAX, Box::pin(self.client.positions()).await?),
         };

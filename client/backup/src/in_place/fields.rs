@@ -1,7 +1,7 @@
 //! Undoes the changes of a document's JSON, field by field.
 //!
 //! It compares three versions: *before* the interval, *after* it, and *live*. A value that the interval has changed goes
-//! back if it still is what the interval left. Objects are compared member by member, and an array is one value. All
+//! back if it has not changed again. Objects are compared member by member, and an array is one value. All
 //! names and values keep their text, and members keep their order.
 
 use std::borrow::Cow;
@@ -18,16 +18,52 @@ use serde_json::value::RawValue;
 /// A value before the interval, after it, and now. `None` is a missing one.
 type Versions<'j> = [Option<&'j str>; 3];
 
+/// The changes that have to stay.
+struct Kept<'k> {
+    /// Whether the value at a path has changed after the interval, even if it has changed back.
+    has_changed: &'k dyn Fn(&str) -> bool,
+    paths: Vec<String>,
+}
+
 /// Returns `live` without the interval's changes, and the paths of the changes that have to stay. Only the `fields` are
 /// undone, unless there are none.
-pub fn undo<'j>([before, after, live]: [&'j str; 3], fields: &[String]) -> (Cow<'j, str>, Vec<String>) {
+pub fn undo<'j>(
+    [before, after, live]: [&'j str; 3],
+    fields: &[String],
+    has_changed: &dyn Fn(&str) -> bool,
+) -> (Cow<'j, str>, Vec<String>) {
     let mut paths = Vec::from_iter(fields.iter().map(|field| path::steps(field)));
     paths.resize(paths.len().max(1), Vec::new());
     let paths = Vec::from_iter(paths.iter().map(Vec::as_slice));
-    let mut kept = Vec::new();
+    let mut kept = Kept { has_changed, paths: Vec::new() };
     let undone = undo_value([before, after, live].map(|json| Some(json.trim())), &paths, "", &mut kept);
     let undone = undone.unwrap_or(Cow::Borrowed(live));
-    ([live, before].into_iter().find(|whole| undone == whole.trim()).map_or(undone, Cow::Borrowed), kept)
+    (
+        [live, before].into_iter().find(|whole| undone == whole.trim()).map_or(undone, Cow::Borrowed),
+        kept.paths,
+    )
+}
+
+/// Visits the paths, from `place` down, whose values the interval has changed and a `later` version has changed again.
+pub fn changed_again(versions: Versions<'_>, place: &str, visit: &mut impl FnMut(&str)) {
+    let [before, after, later] = versions;
+    if before == after || are_equal(after, later) {
+        return;
+    }
+    visit(place);
+    let objects = versions.map(|json| json.and_then(Object::parse).unwrap_or_default());
+    for name in BTreeSet::from_iter(objects.iter().take(2).flat_map(|object| object.by_name.keys())) {
+        changed_again(objects.each_ref().map(|object| object.get(name)), &member(place, name), visit);
+    }
+    let arrays = versions.map(|json| json.and_then(array).unwrap_or_default());
+    for index in 0..arrays.iter().take(2).map(Vec::len).max().unwrap_or(0) {
+        let elements = arrays.each_ref().map(|array| array.get(index).copied());
+        changed_again(elements, &format!("{place}[{index}]"), visit);
+    }
+}
+
+fn member(place: &str, name: &str) -> String {
+    if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") }
 }
 
 /// The values that a document has at `field`, other than null.
@@ -71,7 +107,7 @@ fn undo_value<'j>(
     versions: Versions<'j>,
     paths: &[&[Step<'_>]],
     place: &str,
-    kept: &mut Vec<String>,
+    kept: &mut Kept<'_>,
 ) -> Option<Cow<'j, str>> {
     let [before, after, live] = versions;
     if paths.is_empty() || before == after || before == live {
@@ -80,7 +116,8 @@ fn undo_value<'j>(
     if paths.iter().all(|path| !path.is_empty()) {
         return undo_within(versions, paths, place, kept);
     }
-    if after == live {
+    let has_changed = (kept.has_changed)(place);
+    if after == live && !has_changed {
         return before.map(Cow::Borrowed);
     }
     if let [Some(before), Some(after), Some(live)] = versions.map(|json| json.and_then(Object::parse)) {
@@ -90,10 +127,10 @@ fn undo_value<'j>(
     if are_equal(before, after) || are_equal(before, live) {
         return live.map(Cow::Borrowed);
     }
-    if are_equal(after, live) {
+    if are_equal(after, live) && !has_changed {
         return before.map(Cow::Borrowed);
     }
-    kept.push(place.to_owned());
+    kept.paths.push(place.to_owned());
     live.map(Cow::Borrowed)
 }
 
@@ -102,7 +139,7 @@ fn undo_within<'j>(
     versions: Versions<'j>,
     paths: &[&[Step<'_>]],
     place: &str,
-    kept: &mut Vec<String>,
+    kept: &mut Kept<'_>,
 ) -> Option<Cow<'j, str>> {
     let [before, after, live] = versions;
     let arrays = versions.map(|json| json.and_then(array).unwrap_or_default());
@@ -116,7 +153,7 @@ fn undo_within<'j>(
     let is_object = |json: Option<&str>| json.is_some_and(|json| json.starts_with('{'));
     // The fields need an object, which must replace no other value, nor undo a later removal.
     if !is_object(live) && (live.is_some_and(|json| json != "null") || !are_equal(after, live)) {
-        kept.push(place.to_owned());
+        kept.paths.push(place.to_owned());
         return live.map(Cow::Borrowed);
     }
     if undone == "{}" && before.is_none_or(|json| json == "null") {
@@ -139,13 +176,13 @@ fn undo_members(
     objects: [&Object<'_>; 3],
     paths: &[&[Step<'_>]],
     place: &str,
-    kept: &mut Vec<String>,
+    kept: &mut Kept<'_>,
 ) -> Option<String> {
     let [before, after, live] = objects;
     let mut changed = BTreeMap::new();
     for name in BTreeSet::from_iter(before.by_name.keys().chain(after.by_name.keys()).map(|name| &**name)) {
         let paths = inner(paths, |step| matches!(step, Step::Member(own) if own == name));
-        let place = if place.is_empty() { name.to_owned() } else { format!("{place}.{name}") };
+        let place = member(place, name);
         let undone = undo_value(objects.map(|object| object.get(name)), &paths, &place, kept);
         if undone.as_deref() != live.get(name) {
             changed.insert(name, undone);
@@ -179,7 +216,7 @@ fn undo_elements(
     arrays: &[Vec<&str>; 3],
     paths: &[&[Step<'_>]],
     place: &str,
-    kept: &mut Vec<String>,
+    kept: &mut Kept<'_>,
 ) -> Option<String> {
     let (mut elements, mut is_changed) = (Vec::new(), false);
     for index in 0..arrays.iter().map(Vec::len).max().unwrap_or(0) {
@@ -193,7 +230,7 @@ fn undo_elements(
             if before.is_some() && live.is_some() && are_equal(undone.as_deref(), before) {
                 is_changed = true;
             } else {
-                kept.push(place);
+                kept.paths.push(place);
                 undone = live.map(Cow::Borrowed);
             }
         }
@@ -261,9 +298,17 @@ mod tests {
             let text = case.replace('\'', "\"");
             let parts = Vec::from_iter(text.split('|').map(str::trim));
             let fields = Vec::from_iter(parts[0].split_whitespace().map(str::to_owned));
-            let (undone, kept) = undo([parts[1], parts[2], parts[3]], &fields);
+            // Further parts are versions between the interval and the live one.
+            let mut changed = BTreeSet::new();
+            for later in parts[6..].iter().chain([&parts[3]]) {
+                changed_again([parts[1], parts[2], *later].map(Some), "", &mut |path| {
+                    changed.insert(path.to_owned());
+                });
+            }
+            let has_changed = |path: &str| changed.contains(path);
+            let (undone, kept) = undo([parts[1], parts[2], parts[3]], &fields, &has_changed);
             assert_eq!((&*undone, &*kept.join(" ")), (parts[4], parts[5]), "{case}");
-            let (again, kept) = undo([parts[1], parts[2], &undone], &fields);
+            let (again, kept) = undo([parts[1], parts[2], &undone], &fields, &has_changed);
             assert_eq!((&*again, &*kept.join(" ")), (parts[4], parts[5]), "repeating {case}");
         }
     }
@@ -280,6 +325,8 @@ mod tests {
             "| {'o':{'a':1,'b':1}} | {'o':{'a':2,'b':2}} | {'o':{'a':2,'b':3}} | {'o':{'a':1,'b':3}} | o.b",
             "| {} | {'o':{'a':1}} | {'o':{'a':1,'b':1}} | {'o':{'a':1,'b':1}} | o",
             "| {'l':[1]} | {'l':[2]} | {'l':[2,3]} | {'l':[2,3]} | l",
+            "| {'o':{'a':1,'b':1}} | {'o':{'a':2}} | {'o':{'a':2}} | {'o':{'a':1}} | o.b | {'o':{'a':2,'b':3}}",
+            ".l[] | {'l':[1,1]} | {'l':[2,2]} | {'l':[2,2]} | {'l':[1,2]} | l[1] | {'l':[2,3]}",
         ]);
     }
 

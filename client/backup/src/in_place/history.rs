@@ -12,6 +12,7 @@ use borough_proto::key::hash_id;
 use borough_proto::wire::{CopyRecord, Document, DocumentKey};
 
 use super::changes::{Changes, read_files};
+use super::later::Later;
 use super::spill::{Combine, Spill};
 use super::targets::{Kind, Target};
 use super::transactions::{self, Transaction};
@@ -45,6 +46,9 @@ pub struct History {
     /// Why the last attempt to write it was refused.
     #[prost(string, tag = "7")]
     pub refusal: String,
+    /// Parts with a later change must follow those with the two states.
+    #[prost(message, optional, boxed, tag = "20")]
+    pub later: Option<Box<Later>>,
 }
 
 /// One change of a document, for finding the transactions that are undone only in part.
@@ -80,7 +84,8 @@ impl Combine for History {
     fn weight(&self) -> usize {
         let key_bytes = self.id.len() + self.sort.as_ref().map_or(0, String::len);
         let bodies: usize = self.before.iter().chain(&self.after).map(|document| document.body.len()).sum();
-        OVERHEAD_BYTES + 4 * key_bytes + bodies + size_of_val(self.steps.as_slice())
+        let later = self.later.as_deref().map_or(0, Later::weight);
+        OVERHEAD_BYTES + 4 * key_bytes + bodies + later + size_of_val(self.steps.as_slice())
     }
 
     /// The higher version wins, because a page can be newer than the changes that follow it.
@@ -90,6 +95,9 @@ impl Combine for History {
         }
         self.steps.extend(other.steps);
         self.steps.truncate(STEPS_MAX);
+        if let Some(change) = other.later {
+            self.later.get_or_insert_default().add([self.before.as_ref(), self.after.as_ref()], *change);
+        }
     }
 }
 
@@ -102,7 +110,7 @@ impl History {
 
 /// Tells in bounded memory which documents may have changed.
 #[derive(Default)]
-struct Changed {
+pub struct Changed {
     /// The leading bits of their ids' hashes.
     prefixes: BTreeSet<u64>,
     /// A bit for each hash of a key. Empty while there is none.
@@ -113,38 +121,38 @@ impl Changed {
     const PREFIX_SHIFT: u32 = 44;
     const KEY_BYTES: usize = 8 << 20;
 
-    fn bit(target: u32, record: &CopyRecord) -> (usize, u8) {
-        let hash = key_hash(target, &record.id, record.sort.as_deref());
+    fn bit(target: u32, id: &str, sort: Option<&str>) -> (usize, u8) {
+        let hash = key_hash(target, id, sort);
         ((hash / 8) as usize % Self::KEY_BYTES, 1 << (hash % 8))
     }
 
-    fn insert(&mut self, target: u32, record: &CopyRecord) {
-        self.prefixes.insert(hash_id(&record.id) >> Self::PREFIX_SHIFT);
+    pub fn insert(&mut self, target: u32, id: &str, sort: Option<&str>) {
+        self.prefixes.insert(hash_id(id) >> Self::PREFIX_SHIFT);
         self.keys.resize(Self::KEY_BYTES, 0);
-        let (index, mask) = Self::bit(target, record);
+        let (index, mask) = Self::bit(target, id, sort);
         if let Some(byte) = self.keys.get_mut(index) {
             *byte |= mask;
         }
     }
 
-    fn may_have(&self, target: u32, record: &CopyRecord) -> bool {
-        let (index, mask) = Self::bit(target, record);
+    pub fn may_have(&self, target: u32, record: &CopyRecord) -> bool {
+        let (index, mask) = Self::bit(target, &record.id, record.sort.as_deref());
         self.keys.get(index).is_some_and(|byte| byte & mask != 0)
     }
 
-    fn may_be_in(&self, file: &DataFile) -> bool {
+    pub fn may_be_in(&self, file: &DataFile) -> bool {
         let (first, last) = file.hashes().into_inner();
         let next = self.prefixes.range(first >> Self::PREFIX_SHIFT..).next();
         next.is_some_and(|&prefix| prefix <= last >> Self::PREFIX_SHIFT)
     }
 }
 
-fn is_document(record: &CopyRecord) -> bool {
+pub fn is_document(record: &CopyRecord) -> bool {
     !record.id.is_empty() && record.origin.as_ref().is_none_or(|origin| !origin.is_erasure)
 }
 
 /// The part of a history that names the record's document, and the state that the record gives it.
-fn split(target: u32, record: CopyRecord) -> (History, Option<Document>) {
+pub fn split(target: u32, record: CopyRecord) -> (History, Option<Document>) {
     let CopyRecord { id, sort, version, expires_ms, flags, body, removed, .. } = record;
     let body = if removed { Default::default() } else { body };
     let history = History { target, id: id.clone(), sort: sort.clone(), ..Default::default() };
@@ -320,7 +328,7 @@ impl<'a> Reader<'a> {
         }
         let is_state = target.kind == Kind::Changes;
         if is_state {
-            self.changed.insert(position, &record);
+            self.changed.insert(position, &record.id, record.sort.as_deref());
         } else if step.is_none() {
             return Ok(());
         }

@@ -10,6 +10,7 @@ use borough_proto::wire::{Document, DocumentKey};
 use futures::future::try_join_all;
 
 use super::history::History;
+use super::later::Later;
 use super::revert::revert;
 use super::spill::Combine as _;
 use super::{Difference, Preview};
@@ -78,7 +79,12 @@ pub async fn differences(
             for (history, live) in batch.into_iter().zip(found) {
                 let states = [&history.before, &history.after, &live].map(Option::as_ref);
                 let (wanted, kept) = if history.is_change() && !preview.is_erased(&history) {
-                    revert(states, &preview.fields, now_ms)
+                    revert(
+                        states,
+                        history.later.as_deref().unwrap_or(&Later::default()),
+                        &preview.fields,
+                        now_ms,
+                    )
                 } else {
                     (live.clone(), None)
                 };

@@ -98,6 +98,9 @@ pub fn choose(
             Some(info) if first.is_some_and(|(_, sort_key)| sort_key != info.sort_key) => {
                 Some("was created again with other keys")
             }
+            Some(info) if after != Some(info.id) => {
+                Some("was created or replaced after the interval, so its later changes are unknown")
+            }
             Some(_) => None,
         };
         Target { name: name.to_owned(), before, after, live: live.cloned(), kind, obstacle }

@@ -93,6 +93,9 @@ pub async fn restore(
             warn("these backups cannot undo this, unless you first run `borough backup run`");
         }
         ensure!(args.yes || terminal::confirm("Write these changes?")?, "nothing was changed");
+        if !args.yes {
+            Box::pin(preview.add_later_changes(client, storage, &observer)).await?;
+        }
         Box::pin(preview.add_late_erasures(client, storage, &observer)).await?;
         if let Some(time) = &undo_time {
             let how = if args.until.is_some() {

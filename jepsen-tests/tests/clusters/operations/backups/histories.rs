@@ -291,6 +291,8 @@ impl<'a> History<'a> {
 
     /// Undoes the interval between two moments, or without an `end` puts a partition back.
     async fn in_place(&mut self, start: usize, end: Option<usize>) -> Result<()> {
+        let later = end.into_iter().flat_map(|end| &self.moments[end..]);
+        let later = Vec::from_iter(later.map(|moment| moment.model.clone()));
         let (start, end) = (self.moments[start].clone(), end.map(|end| self.moments[end].clone()));
         let partition =
             (end.is_none() || self.rng.random_bool(0.3)).then(|| self.rng.random_range(0..TENANTS));
@@ -318,7 +320,8 @@ impl<'a> History<'a> {
         }
         let (succeeded, found) = self.restore(&line).await?;
 
-        let undo = self.model.undo(&start.model, end.as_ref().map_or(&self.model, |end| &end.model), &scope);
+        let undo =
+            self.model.undo(&start.model, end.as_ref().map_or(&self.model, |end| &end.model), &later, &scope);
         let (mut expected, mut partial, mut is_allowed) = (self.model.clone(), self.model.clone(), true);
         for (name, key, document) in &undo.writes {
             is_allowed &= self.model.0.contains_key(name) && self.model.allows(name, document.as_ref());

@@ -104,6 +104,68 @@ pub async fn later_writes(shell: &Shell) -> Result<()> {
     Ok(())
 }
 
+pub async fn changed_back(shell: &Shell) -> Result<()> {
+    const DAMAGE: &str = r#"put flags ada {"active":false,"n":2}"#;
+    let start = run(
+        shell,
+        &[
+            "collection create flags",
+            r#"put flags ada {"active":true,"n":1}"#,
+            "put flags twice {}",
+            "put flags back {}",
+        ],
+    )
+    .await?;
+    let end = run(shell, &[DAMAGE, "delete flags twice", "delete flags back", "put flags new {}"]).await?;
+    // Some of these changes are in a backup, and the cluster holds the others.
+    run(
+        shell,
+        &[
+            r#"patch flags ada {"active":true}"#,
+            "put flags twice {}",
+            "backup run --to @",
+            DAMAGE,
+            "delete flags twice",
+            r#"put flags new {"n":1}"#,
+            "put flags new {}",
+        ],
+    )
+    .await?;
+    let line = format!("restore --from @ --at {start} --until {end} --collection flags --yes");
+    let printed = shell.fails(&line, "add 1, change 1, delete 0, keep 3").await?;
+    has_all(
+        &printed,
+        &[r#""ada": active changed"#, r#""twice": it was deleted"#, r#""new": it was changed"#],
+    )?;
+    shell.says("get flags ada", r#""active":false,"n":1"#).await?;
+    shell.ok("delete flags back").await?;
+    has_all(&shell.fails(&line, "add 0, change 0, delete 0, keep 4").await?, &[r#""back": it was deleted"#])
+}
+
+pub async fn expired(shell: &Shell) -> Result<()> {
+    let start =
+        run(shell, &["collection create logins", r#"put logins ada {"pw":"old"}"#, "put logins bob {}"])
+            .await?;
+    let end = run(shell, &[r#"put logins ada {"pw":"old"} --ttl 6"#, "put logins bob {} --ttl 6"]).await?;
+    run(shell, &[r#"patch logins ada {"pw":"new"}"#, "delete logins bob"]).await?;
+    until(HEAL_LIMIT, "the expiry", || shell.fails("get logins ada", "")).await?;
+    let line = format!("restore --from @ --at {start} --until {end} --collection logins --yes");
+    has_all(&shell.fails(&line, "add 1, change 0, delete 0, keep 1").await?, &[r#""bob": it was deleted"#])?;
+    shell.says("get logins ada", r#""pw":"new""#).await?;
+    shell.says(&format!("{line} --partition ada"), "nothing to restore").await.map(drop)
+}
+
+pub async fn unrecorded(cluster: &Cluster) -> Result<()> {
+    let shell = &Shell::new(cluster, "unrecorded");
+    let start = run(shell, &["collection create notes", "backup run --to @", "put notes a {}"]).await?;
+    let end = run(shell, &["delete notes a"]).await?;
+    let line = format!("restore --from @ --at {start} --until {end} --collection notes --yes");
+    run(shell, &["backup run --to @ --one-off"]).await?;
+    shell.fails(&line, "cannot read the changes after").await?;
+    run(shell, &["collection delete notes --yes", "collection create notes"]).await?;
+    shell.fails(&line, "its later changes are unknown").await.map(drop)
+}
+
 pub async fn transactions(cluster: &Cluster, shell: &Shell) -> Result<()> {
     let start = run(shell, &["collection create bills", "collection create stock"]).await?;
     let put = |collection: &str, id: &str| json!({"collection": collection, "id": id, "put": {}});

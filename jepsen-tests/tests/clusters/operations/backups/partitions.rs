@@ -108,6 +108,9 @@ async fn guards() -> Result<()> {
     cases.run("cycles are restored, and that can be undone", Box::pin(cycles(cluster, shell))).await;
     cases.run("newer writes and taken values stay", Box::pin(conflicts(cluster, shell))).await;
     cases.run("an undone interval keeps later writes", Box::pin(intervals::later_writes(shell))).await;
+    cases.run("so it does if they end in the same state", Box::pin(intervals::changed_back(shell))).await;
+    cases.run("an expired document keeps its later writes", Box::pin(intervals::expired(shell))).await;
+    cases.run("unknown later changes stop an undo", Box::pin(intervals::unrecorded(cluster))).await;
     cases.run("partial transactions are named", Box::pin(intervals::transactions(cluster, shell))).await;
     cases
         .run(

@@ -129,18 +129,22 @@ impl Model {
         result
     }
 
-    /// Reverts what differs between `start` and `end`, unless it has changed again since.
-    pub fn undo(&self, start: &Self, end: &Self, scope: &Scope) -> Undo {
+    /// Reverts what differs between `start` and `end`, unless it has changed again in one of the `later` states.
+    pub fn undo(&self, start: &Self, end: &Self, later: &[Self], scope: &Scope) -> Undo {
         let mut undo = Undo::default();
         for name in [LISTS, CARDS, BRIEF].into_iter().filter(|name| scope.has_collection(name)) {
             let keys = BTreeSet::from_iter(start.keys(name).chain(end.keys(name)));
             for key in keys.into_iter().filter(|key| scope.partition.as_ref().is_none_or(|id| *id == key.0)) {
                 let [before, after, live] = [start, end, self].map(|model| model.document(name, key));
+                let states = || later.iter().map(|model| model.document(name, key));
                 let wanted = match (before, after, live) {
                     (Some(before), Some(after), Some(live)) => {
                         let mut wanted = live.clone();
                         for (field, value) in wanted.iter_mut().filter(|(field, _)| scope.has_field(field)) {
-                            *value = undo.revert(&before[field], &after[field], &live[field]).clone();
+                            let has_changed =
+                                states().any(|state| state.is_none_or(|state| state[field] != after[field]));
+                            *value =
+                                undo.revert(&before[field], &after[field], &live[field], has_changed).clone();
                         }
                         Some(wanted)
                     }
@@ -149,7 +153,9 @@ impl Model {
                             before.iter().any(|(field, old)| scope.has_field(field) && *old != after[field]);
                         None
                     }
-                    _ if scope.fields.is_empty() => undo.revert(before, after, live).cloned(),
+                    _ if scope.fields.is_empty() => {
+                        undo.revert(before, after, live, states().any(|state| state != after)).cloned()
+                    }
                     _ => continue,
                 };
                 if wanted.as_ref() != live {
@@ -198,8 +204,8 @@ impl Scope {
 
 impl Undo {
     /// What a field or a whole document becomes.
-    fn revert<T: PartialEq>(&mut self, before: T, after: T, live: T) -> T {
-        if live == after {
+    fn revert<T: PartialEq>(&mut self, before: T, after: T, live: T, has_changed: bool) -> T {
+        if live == after && !has_changed {
             return before;
         }
         self.keeps |= before != after && before != live;
