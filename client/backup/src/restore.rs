@@ -294,6 +294,7 @@ impl Job<'_> {
         // This location need not have a chain of this cluster, or be writable.
         if self.options.replace
             && !replaced.is_empty()
+            && !Box::pin(worker.cover_restored(replaced)).await?
             && let Err(error) = Box::pin(worker.cover(replaced)).await
         {
             let error = without_hint(&error);

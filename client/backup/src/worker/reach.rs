@@ -63,7 +63,7 @@ impl Worker<'_> {
     /// dropped. Returns the time that restores their present state, and fails if this location cannot do that.
     pub(crate) async fn cover(&self, collections: &[u32]) -> Result<u64> {
         let (chain, last) = self.chain_short_of(u64::MAX).await?.context("there is no finished backup")?;
-        // Otherwise a restore that corrects an earlier one would first wait for a copy of all that it replaces.
+        // Otherwise a restore in place would first wait for a copy of whole collections.
         let gap = self.gap(&chain.name).await?.unwrap_or_default();
         ensure!(!collections.iter().all(|id| gap.collections.contains(id)), LEFT_OUT);
         // An unfinished full backup, or any that is running, stores the changes itself.
@@ -84,15 +84,65 @@ impl Worker<'_> {
         Ok(time_ms)
     }
 
+    /// Takes a cut if the chain lacks some of these live collections because a restore has installed them. Returns whether
+    /// it did. Fails if it cannot and they have had writes, which nothing could restore once they are replaced.
+    pub(crate) async fn cover_restored(&self, collections: &[u32]) -> Result<bool> {
+        let Some(chain) = Chain::newest(self.storage).await? else { return Ok(false) };
+        let mut lacking = self.gap(&chain.name).await?.unwrap_or_default().collections;
+        // An unfinished full backup has taken over the gap of the previous chain.
+        lacking.extend(chain.head.iter().flat_map(|head| &head.gap).flat_map(|gap| &gap.collections));
+        lacking.retain(|id| collections.contains(id));
+        if lacking.is_empty() || !self.client.map().await?.wire().backup_chains.contains_key(&chain.name) {
+            return Ok(false);
+        }
+        let save = || Box::pin(self.extend_with_restored());
+        let mut saved = self.lease.impatient().hold(self.observer, save()).await;
+        if saved.is_err() && !Box::pin(self.has_writes(&chain, &lacking)).await.unwrap_or(true) {
+            return Ok(false);
+        }
+        if saved.as_ref().is_err_and(|error| has_hint(error, lease::BUSY)) {
+            saved = self.lease.hold(self.observer, save()).await;
+        }
+        saved.map(|()| true).map_err(|error| {
+            anyhow!(
+                "a collection to replace is in no backup since it was restored, so its writes would be lost for good, and \
+                 backing it up failed: {}; nothing was changed\nhint: let `borough backup run` finish first, or delete the collection",
+                without_hint(&error)
+            )
+        })
+    }
+
+    /// Whether any of these collections has changed since the chain's last cut.
+    async fn has_writes(&self, chain: &Chain, collections: &[u32]) -> Result<bool> {
+        let (last, _) = chain.cut(self.storage, chain.last().context("the chain has no cut")?).await?;
+        let now = Box::pin(self.client.positions()).await?;
+        let mut held = self.client.changes(&chain.name, 0..=u64::MAX, &last.positions, &now);
+        while let Some(batch) = Box::pin(held.next_batch()).await? {
+            if batch.iter().any(|record| collections.contains(&record.collection)) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    /// Takes a cut that has all restored collections. The caller must hold the lease.
+    async fn extend_with_restored(&self) -> Result<()> {
+        let chain = Chain::newest(self.storage).await?.context("there is no backup")?;
+        let can_close = self.client.map().await?.has(Feature::RestoredPages);
+        ensure!(
+            can_close || self.gap(&chain.name).await?.is_none(),
+            "until `borough cluster upgrade`, that takes a full backup"
+        );
+        Box::pin(self.extend(u64::MAX)).await.map(drop)
+    }
+
     /// Takes a cut with the collections that restores have installed, if this location's chain lacks any. It leaves them to
     /// a backup that is running, and fails where only a full backup would do.
     pub async fn back_up_restored(&self) -> Result<()> {
         let Some(chain) = Chain::newest(self.storage).await? else { return Ok(()) };
         let work = async {
             if self.gap(&chain.name).await?.is_some() {
-                let can_close = self.client.map().await?.has(Feature::RestoredPages);
-                ensure!(can_close, "until `borough cluster upgrade`, that takes a full backup");
-                Box::pin(self.extend(u64::MAX)).await?;
+                Box::pin(self.extend_with_restored()).await?;
             }
             anyhow::Ok(())
         };

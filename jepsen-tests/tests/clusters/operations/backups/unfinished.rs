@@ -43,6 +43,8 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
         shell.says("get shop 1", &by_remedy.to_string()).await?;
     }
 
+    Box::pin(written_before_its_backup(cluster, shell)).await?;
+
     shell.ok("backup run --to @ --full").await?;
     Box::pin(interrupt(cluster, shell, Point::Latest)).await?;
     let finding = operator.finds("collection shop").await?;
@@ -50,6 +52,31 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     let status = shell.ok("cluster status").await?;
     ensure!(!status.contains("a restore"), "{status}");
     Ok(())
+}
+
+/// The command stops after the collection has opened, and is repeated after a write.
+async fn written_before_its_backup(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    let mut options = RestoreOptions::default();
+    (options.collection, options.replace) = (Some("shop".to_owned()), true);
+    let (storage, nodes) =
+        (Storage::directory(&shell.backup)?, connect(cluster.seeds(), None, None, HEAL_LIMIT)?);
+    Box::pin(restore(&nodes.client, &storage, &options, &drop)).await?;
+    shell.ok("put shop paid {}").await?;
+
+    // The name of the next cut's file is taken, so the collection cannot be backed up.
+    let last = shell.cuts().await?.pop().context("no cut")?;
+    let chain = shell.backup.join(last["chain"].as_str().context("no chain")?);
+    let obstacle = chain.join(format!("cuts/{:06}.json", last["cut"].as_u64().context("no number")? + 1));
+    std::fs::create_dir(&obstacle)?;
+    shell.fails(RESTORE, "would be lost for good").await?;
+    shell.ok("get shop paid").await?;
+    std::fs::remove_dir(&obstacle)?;
+
+    let printed = shell.ok(RESTORE).await?;
+    shell.fails("get shop paid", "").await?;
+    let (_, rest) = printed.split_once("saved the latest changes as cut ").context("nothing was saved")?;
+    shell.ok(&format!("{RESTORE} --cut {}", rest.lines().next().unwrap_or_default())).await?;
+    shell.ok("get shop paid").await.map(drop)
 }
 
 /// Stops [`RESTORE`] once it has closed the collection. A backup is taken while it verifies the files.
