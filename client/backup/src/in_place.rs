@@ -8,8 +8,8 @@
 //! 2. [`save`] backs up the present state, so that the restore can itself be undone.
 //! 3. [`Preview::add_later_changes`] and [`Preview::add_late_erasures`] catch up on what has happened since the preview.
 //! 4. [`apply`] compares the documents again, and writes the differences.
-//! 5. [`finish`] tells the cluster that the restore has ended.
-//! 6. [`Preview::check_concurrent_erasures`] names the ids that were erased during the writes.
+//! 5. [`Preview::check_concurrent_erasures`] names the ids that were erased during the writes.
+//! 6. [`finish`] tells the cluster that the restore has ended.
 //!
 //! The writes are ordinary ones with a mark, so indexes and later backups need nothing special. Each is conditional on the version
 //! that was compared, and no deletion cascades. No progress is stored, because a second run finds only what still differs.
@@ -161,6 +161,9 @@ pub struct Preview {
     pub effects: Effects,
     /// The documents that are left out, because they have been erased.
     pub erased: u64,
+    /// The erased ids that an earlier run may have written again.
+    #[serde(skip)]
+    pub returned: BTreeSet<String>,
     /// Why collections are not restored, although they may differ.
     #[serde(skip)]
     pub uncompared: Vec<String>,
@@ -242,7 +245,7 @@ pub async fn preview(
     let targets = targets::choose(&map, &start.cut, end.map(|end| &end.cut), changes.as_ref(), options)?;
     let mut reader = Reader::new(client, storage, options, &targets, observer);
     let now_ms = cluster_time_ms(client).await?;
-    let started_ms = started_ms.unwrap_or(now_ms);
+    let (is_resumed, started_ms) = (started_ms.is_some(), started_ms.unwrap_or(now_ms));
     let found = Box::pin(reader.read(&start, end, changes.as_ref(), started_ms)).await?;
     let Reader { others: mut parts, mut uncompared, written, .. } = reader;
     let histories = writable(found, &targets, &options.fields, &mut uncompared)?;
@@ -274,14 +277,19 @@ pub async fn preview(
     preview.marks =
         Box::pin(Marks::read(client, storage, &start, &preview, options.all_subscriptions, observer)).await?;
     Box::pin(preview.find_erasures(client, storage, (&start, options), observer)).await?;
-    let mut tally = Tally::default();
+    let (mut tally, mut returned) = (Tally::default(), BTreeSet::new());
     let count = |difference: &Difference| {
         tally.add(&preview.marks, difference);
+        returned.extend(preview.has_returned(difference).then(|| difference.key.id.clone()));
         transactions::add(&mut parts, difference, &options.fields)
     };
     Box::pin(compare(client, &preview, count)).await?;
     preview.marks.check(&tally.effects)?;
     (preview.collections, preview.effects) = (tally.collections, tally.effects);
+    preview.returned = returned;
+    if let Some(id) = options.id.filter(|_| is_resumed && until_ms.is_none()) {
+        Box::pin(preview.check_erased_partition(client, id)).await?;
+    }
     preview.partial = transactions::partial(parts)?;
     Ok(preview)
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use borough_proto::exchange::backup::BackupClient;
 
 use super::history::History;
-use super::{Options, Preview};
+use super::{Difference, Options, Preview};
 use crate::erasures::{Erasures, left_out};
 use crate::plan::Plan;
 use crate::{Event, Observer, Storage};
@@ -22,6 +22,30 @@ impl Preview {
         history.before.is_some()
             && target.is_some_and(|target| erasures.covers(&target.name, &history.id))
             && history.is_change()
+    }
+
+    /// Whether an erased document is there as a restore would have written it. After an erasure a run can write only
+    /// whole documents, because its other writes need the live version.
+    pub(super) fn has_returned(&self, Difference { history, live, .. }: &Difference) -> bool {
+        self.is_erased(history)
+            && history
+                .before
+                .as_ref()
+                .zip(live.as_ref())
+                .is_some_and(|(before, live)| before.version != live.version && before.body == live.body)
+    }
+
+    /// For a resumed restore of a partition, whose histories lack what the earlier run has written. Adds the id to
+    /// `returned` if it has documents in a collection that it was erased from.
+    pub(super) async fn check_erased_partition(&mut self, client: &BackupClient, id: &str) -> Result<()> {
+        for info in self.targets.iter().flat_map(|target| &target.live) {
+            if self.erasures.covers(&info.name, id)
+                && !Box::pin(client.scan_partition(info.id, id, None)).await?.items.is_empty()
+            {
+                self.returned.insert(id.to_owned());
+            }
+        }
+        Ok(())
     }
 
     /// Counts the erased documents again. Returns the ids of those that the `earlier` erasures did not cover.

@@ -109,20 +109,28 @@ pub async fn restore(
         written = applied.context("the documents are only partly restored; run the same command again")?;
     }
     let result = conclude(kept, skipped, &preview);
-    Box::pin(in_place::finish(client, &preview, result.is_ok(), &observer)).await;
+    let mut checked = Ok(());
     if will_write {
         let id = args.partition.as_deref();
         let fields = json!({"partition": id, "written": written, "kept": kept, "skipped": skipped, "erased": preview.erased, "undoTime": undo_time});
         let whose = id.map(|id| format!(" of {id:?}")).unwrap_or_default();
         report.line("restored", &fields, &format!("restored {}{whose}", counted(written, "document")));
-        Box::pin(preview.check_concurrent_erasures(client, storage, &observer)).await?;
+        checked = Box::pin(preview.check_concurrent_erasures(client, storage, &observer)).await;
     }
-    result
+    Box::pin(in_place::finish(client, &preview, result.is_ok() && checked.is_ok(), &observer)).await;
+    checked.and(result)
 }
 
 /// Fails unless everything that was asked for is back.
 fn conclude(kept: u64, skipped: u64, preview: &Preview) -> Result<()> {
     let (mut problems, mut hints) = (Vec::new(), Vec::new());
+    if !preview.returned.is_empty() {
+        problems.push(format!(
+            "an earlier restore may have written these erased ids again: {:?}",
+            preview.returned
+        ));
+        hints.push("erase them again");
+    }
     if kept > 0 {
         problems.push(format!("kept later changes of {}", counted(kept, "document")));
         hints.push("check the kept documents yourself");

@@ -123,6 +123,10 @@ async fn guards() -> Result<()> {
     cases.run("only the jobs that never ran are queued", Box::pin(marks::delayed_jobs(cluster))).await;
     cases.run("an erased id is left out", Box::pin(erased(shell))).await;
     cases.run("so is one that is erased after the preview", Box::pin(erased_late(cluster, shell))).await;
+    cases
+        .run("a repeat names the erased ids that came back", Box::pin(erased_and_killed(cluster, shell)))
+        .await;
+    cases.run("a skip names the erasure that causes it", Box::pin(erased_target(shell))).await;
     cases.run("other ids' changes are not read", Box::pin(unread(cluster))).await;
     cases.run("deletions make room within a quota", Box::pin(quota(cluster, shell))).await;
     cases.run("collections change between cuts", Box::pin(recreated(shell))).await;
@@ -237,6 +241,43 @@ async fn erased_late(cluster: &Cluster, shell: &Shell) -> Result<()> {
         overtaken.check_concurrent_erasures(client, storage, &drop).await.err().context("not reported")?;
     ensure!(error.to_string().contains("grace"), "{error}");
     Ok(())
+}
+
+async fn erased_and_killed(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    let connection = borough_backup::connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
+    let (client, storage) = (&connection.client, &Storage::directory(&shell.backup)?);
+    for (id, has_end) in [("alan", true), ("edsger", false)] {
+        shell.ok(&format!("put wallets {id} {{}}")).await?;
+        let start = moment().await?;
+        shell.ok(&format!("delete wallets {id}")).await?;
+        let (typed, until_ms) = (start.to_string(), Some(moment().await?).filter(|_| has_end));
+        let typed_end = until_ms.map(|end| end.to_string());
+        let options = in_place::Options {
+            until_ms,
+            typed_time: Some(&typed),
+            typed_until: typed_end.as_deref(),
+            ..options(id, Point::Moment(start))
+        };
+        let preview = Box::pin(in_place::preview(client, storage, &options, &drop)).await?;
+        let erase = format!("delete-all {id} --collection wallets --erase");
+        shell.ok(&erase).await?;
+        check_eq!(Box::pin(in_place::apply(client, &preview, &drop, drop)).await?, 1);
+
+        let until = until_ms.map(|end| format!(" --until {end}")).unwrap_or_default();
+        let line = format!("restore --from @ --partition {id} --at {start}{until} --yes");
+        shell.fails(&line, &format!("erased ids again: {{{id:?}}}")).await?;
+        shell.ok(&erase).await?;
+        shell.says(&line, "left out 1 document").await?;
+    }
+    Ok(())
+}
+
+async fn erased_target(shell: &Shell) -> Result<()> {
+    put(shell, "orphan", &[("lists", "a", json!({})), ("cards", "a", json!({"list": "a"}))]).await?;
+    let line = format!("restore --from @ --partition orphan --at {} --yes", moment().await?);
+    shell.ok("delete cards orphan --sort a").await?;
+    shell.ok("delete-all orphan --collection lists --erase").await?;
+    shell.fails(&line, "its target was erased").await.map(drop)
 }
 
 async fn unread(cluster: &Cluster) -> Result<()> {
