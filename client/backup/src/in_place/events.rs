@@ -14,7 +14,7 @@ use serde::Serialize;
 
 use super::changes::{Changes, read_files};
 use super::jobs::Jobs;
-use super::{Difference, Preview, live};
+use super::{Difference, Preview, fields, live};
 use crate::plan::Plan;
 use crate::{Observer, Storage, cluster_time_ms};
 
@@ -137,8 +137,9 @@ impl Marks {
             Some(_) if is_pending => Verdict::Follow,
             Some(due_ms) if is_complete || due_ms > self.now_ms => Verdict::Queue,
             Some(_) => Verdict::Doubt,
-            // Otherwise a write that stays may have started the job.
-            None if difference.is_whole() && !self.jobs.is_newer(info.id) => Verdict::Cancel,
+            None if self.jobs.is_newer(info.id) => Verdict::Follow,
+            None if difference.is_whole() || moves_job(info, difference) => Verdict::Cancel,
+            // A write that stays may have started the job.
             None => Verdict::Follow,
         };
         (verdict, is_pending)
@@ -187,4 +188,11 @@ impl Marks {
         );
         Ok(())
     }
+}
+
+/// Whether the write changes the time of the document's job back.
+fn moves_job(info: &SubscriptionInfo, Difference { live, wanted, .. }: &Difference) -> bool {
+    let field = info.not_before.as_deref().unwrap_or_default();
+    let [now, then] = [live, wanted].map(|state| state.as_ref().map(|one| fields::values(&one.body, field)));
+    now != then
 }

@@ -40,10 +40,10 @@ pub async fn delayed_jobs(cluster: &Cluster) -> Result<()> {
     let (shell, http) = (Shell::new(cluster, "delayed"), &cluster.http());
     let queue = Queue::new(http, "due", json!({"notBefore": "n"})).await?;
     let past = moment().await? - 1000;
-    for id in ["ran-deleted", "ran-moved"] {
+    for id in ["ran-deleted", "ran-moved", "ran-edited"] {
         queue.add(id, past).await?;
     }
-    queue.acknowledge(&queue.take(2).await?).await?;
+    queue.acknowledge(&queue.take(3).await?).await?;
     queue.add("runs-later", past).await?;
     let held = queue.take(1).await?;
     queue.add("cancelled", past).await?;
@@ -56,13 +56,14 @@ pub async fn delayed_jobs(cluster: &Cluster) -> Result<()> {
     for id in ["ran-deleted", "runs-later", "cancelled", "waits"] {
         shell.ok(&format!("delete due {id}")).await?;
     }
-    for id in ["ran-moved", "moved", "mistaken"] {
+    for id in ["ran-moved", "ran-edited", "moved", "mistaken"] {
         queue.add(id, NEVER).await?;
     }
     let line = format!("restore --from @ --collection due --yes --at {start_ms} --until {}", moment().await?);
+    http.patch("/v1/due/ran-edited", &json!({"note": "stays"})).expect(200).await?;
     let printed =
         shell.says(&line, "subscription due: 3 delayed jobs will run with the restored documents").await?;
-    ensure!(printed.contains("subscription due: 2 delayed jobs will be cancelled"), "{printed}");
+    ensure!(printed.contains("subscription due: 3 delayed jobs will be cancelled"), "{printed}");
 
     let mut jobs = queue.take(2).await?;
     jobs.sort_by_key(|job| job["event"]["subject"].to_string());
