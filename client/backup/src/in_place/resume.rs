@@ -20,7 +20,7 @@ use crate::restore::choice::quoted;
 use crate::restore::running;
 use crate::{Event, Observer, Point, Storage, cluster_time_ms, without_hint};
 
-/// For how long a command that ended without bringing everything back is taken to be repeated, and not to be a new one.
+/// For how long a command that left work for a repeat is taken to be repeated, and not to be a new one.
 const INCOMPLETE_MS: u64 = 3_600_000;
 
 /// Identifies a restore of the chosen documents over an `interval`.
@@ -125,7 +125,7 @@ pub async fn run<T>(
     Box::pin(running::with_lease(client, &preview.record.name, begun)).await
 }
 
-/// Records that the restore has ended, and whether everything is back.
+/// Records that the restore has ended. Unless it is complete, the same command resumes it for a while.
 pub async fn finish(client: &BackupClient, preview: &Preview, is_complete: bool, observer: Observer<'_>) {
     record(client, preview, if is_complete { State::Complete } else { State::Incomplete }, observer).await;
     running::lease(client, &preview.record.name, Duration::ZERO).await;

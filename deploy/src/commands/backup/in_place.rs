@@ -117,7 +117,9 @@ pub async fn restore(
         report.line("restored", &fields, &format!("restored {}{whose}", counted(written, "document")));
         checked = Box::pin(preview.check_concurrent_erasures(client, storage, &observer)).await;
     }
-    Box::pin(in_place::finish(client, &preview, result.is_ok() && checked.is_ok(), &observer)).await;
+    // A repeat cannot repair kept documents, so the same words then mean a new restore.
+    let has_ended = skipped == 0 && preview.uncompared.is_empty() && checked.is_ok();
+    Box::pin(in_place::finish(client, &preview, has_ended, &observer)).await;
     checked.and(result)
 }
 

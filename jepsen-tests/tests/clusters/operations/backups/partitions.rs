@@ -119,6 +119,7 @@ async fn guards() -> Result<()> {
         )
         .await;
     cases.run("a repeated command keeps its interval", Box::pin(intervals::repeated(cluster, shell))).await;
+    cases.run("but not after it has only kept documents", Box::pin(repeated_after_keeping(shell))).await;
     cases.run("job queues get no events", Box::pin(marks::events(cluster))).await;
     cases.run("only the jobs that never ran are queued", Box::pin(marks::delayed_jobs(cluster))).await;
     cases.run("an erased id is left out", Box::pin(erased(shell))).await;
@@ -199,6 +200,22 @@ async fn conflicts(cluster: &Cluster, shell: &Shell) -> Result<()> {
     Box::pin(in_place::finish(&connection.client, &preview, false, &drop)).await;
     shell.ok("get cards busy --sort fine").await?;
     shell.says("get cards busy --sort edited", "used").await.map(drop)
+}
+
+async fn repeated_after_keeping(shell: &Shell) -> Result<()> {
+    let write =
+        async |id: &str, state: &str| shell.ok(&format!(r#"put lamps {id} {{"is":"{state}"}}"#)).await;
+    shell.ok("collection create lamps").await?;
+    write("a", "good").await?;
+    let start = moment().await?;
+    write("a", "bad").await?;
+    let line = format!("restore --from @ --at {start} --until {} --collection lamps --yes", moment().await?);
+    write("a", "newer").await?;
+    for _ in 0..2 {
+        let printed = shell.fails(&line, "kept later changes of 1 document").await?;
+        ensure!(!printed.contains("resuming"), "{printed}");
+    }
+    Ok(())
 }
 
 async fn erased(shell: &Shell) -> Result<()> {
