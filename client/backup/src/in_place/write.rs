@@ -6,11 +6,11 @@
 //! quota.
 
 use anyhow::Result;
-use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::limits::TRANSACTION_OPS_MAX;
 use borough_proto::problem::FullProblem;
 use borough_proto::wire::{self, Document, OpStatus, op::Action};
+use borough_proto::{ClusterMap, CollectionId};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 
@@ -29,6 +29,7 @@ const GROUP_TOO_LARGE: &str =
     "it is in a cycle of references or unique values that is too large for one transaction";
 /// How often a document is read again because it has changed, before it counts as refused.
 const ATTEMPTS_MAX: usize = 100;
+const TARGET_ERASED: &str = "it has an enforced reference, and its target was erased";
 const KEEPS_CHANGING: &str = "it keeps changing";
 
 /// A document that is not wholly back.
@@ -156,12 +157,13 @@ impl Pass<'_> {
         report: &mut impl FnMut(Unrestored),
     ) -> Result<()> {
         let (client, map) = (self.client, &*self.client.map().await?);
-        let marks = &self.preview.marks;
+        let preview = self.preview;
         let (writes, others): (Vec<_>, Vec<_>) = differences.iter().partition(|one| one.is_write());
         others.into_iter().filter_map(Difference::unrestored).for_each(&mut *report);
         for round in order::rounds(&map.wire().indexes, &writes) {
             let batches = live::batches(map, round, BATCH_BYTES, describe);
-            let sent = Vec::from_iter(batches.iter().map(|batch| Box::pin(send(client, map, marks, batch))));
+            let sent =
+                Vec::from_iter(batches.iter().map(|batch| Box::pin(send(client, map, preview, batch))));
             let outcomes: Vec<_> =
                 futures::stream::iter(sent).buffered(PARALLEL_CALLS).boxed().try_collect().await?;
             for (one, outcome) in batches.iter().flatten().flatten().zip(outcomes.into_iter().flatten()) {
@@ -195,7 +197,7 @@ fn describe<'g>(group: &'g Group<'_>) -> (&'g str, usize) {
 async fn send(
     client: &BackupClient,
     map: &ClusterMap,
-    marks: &Marks,
+    preview: &Preview,
     batch: &[Group<'_>],
 ) -> Result<Vec<Outcome>> {
     let all = |outcome| vec![outcome; batch.iter().map(Vec::len).sum()];
@@ -203,7 +205,7 @@ async fn send(
         return Ok(all(Outcome::Refused(GROUP_TOO_LARGE.to_owned())));
     }
     let unit = |group: &Group<'_>| wire::Unit {
-        ops: group.iter().map(|one| op(one, marks)).collect(),
+        ops: group.iter().map(|one| op(one, &preview.marks)).collect(),
         ..Default::default()
     };
     let units = batch.iter().map(unit).collect();
@@ -222,6 +224,7 @@ async fn send(
         outcomes.extend(unit.ops.iter().map(|reply| match reply.succeeded() {
             true => Outcome::Written,
             false if is_changed => Outcome::Changed,
+            false if lacks_erased_target(reply, map, preview) => Outcome::Refused(TARGET_ERASED.to_owned()),
             false => Outcome::Refused(reason(reply, map)),
         }));
     }
@@ -245,6 +248,14 @@ fn op(difference: &Difference, marks: &Marks) -> wire::Op {
         }
         None => wire::Op { action: Some(Action::Delete(wire::Delete {})), ..op },
     }
+}
+
+fn lacks_erased_target(reply: &wire::OpReply, map: &ClusterMap, preview: &Preview) -> bool {
+    reply.reference_refusal() == wire::op_reply::ReferenceRefusal::MissingTarget
+        && reply.culprit.as_ref().is_some_and(|target| {
+            map.collection_by_id(CollectionId(target.collection))
+                .is_some_and(|info| preview.erasures.covers(&info.name, &target.id))
+        })
 }
 
 fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
