@@ -7,6 +7,7 @@ mod cut;
 mod drain;
 mod history;
 mod lease;
+mod lost;
 mod pages;
 mod pipeline;
 mod reach;
@@ -21,6 +22,7 @@ use borough_proto::age::is_future;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::format::Feature;
 use borough_proto::wire::ChainGap;
+use tokio::time::Instant;
 
 use crate::chain::CUTS_MAX;
 use crate::format::{Damage, Head};
@@ -71,8 +73,10 @@ pub struct Worker<'a> {
     pipeline: Pipeline<'a>,
     /// Held while changes are stored during a full backup.
     draining: tokio::sync::Mutex<()>,
-    /// The last run succeeded, so the chain's files need no new check.
+    /// The last run succeeded.
     succeeded: bool,
+    /// When a chain's files were last checked.
+    checked: tokio::sync::Mutex<Instant>,
     /// The last cut that this worker has stored.
     stored: Option<CutSummary>,
     /// The next run is early because of a restore.
@@ -95,6 +99,7 @@ impl<'a> Worker<'a> {
             pipeline: Pipeline::new(storage),
             draining: tokio::sync::Mutex::default(),
             succeeded: false,
+            checked: Instant::now().into(),
             stored: None,
             follows_restore: false,
         }
@@ -280,9 +285,7 @@ impl<'a> Worker<'a> {
         if !chain.cuts.is_empty() || head.bridge.is_none() {
             self.check_gap(&chain).await?;
         }
-        if !self.succeeded {
-            retention::check_and_clean(self.storage, &chain).await?;
-        }
+        self.check_files(&chain).await?;
         if chain.cuts.is_empty() {
             self.client.renew_chain(&chain.name, &head.start, self.options.record_for, None).await?;
             self.notice(format!("resuming the full backup of chain {}", chain.name));
@@ -293,6 +296,16 @@ impl<'a> Worker<'a> {
             }
         }
         self.add_cut(&chain).await
+    }
+
+    /// The check reads every cut, and a bucket charges for each request. So a job repeats it only after a second per cut.
+    async fn check_files(&self, chain: &Chain) -> Result<()> {
+        let mut checked = self.checked.lock().await;
+        if !self.succeeded || checked.elapsed().as_secs() >= chain.cuts.end - chain.cuts.start {
+            retention::check_and_clean(self.storage, chain).await?;
+            *checked = Instant::now();
+        }
+        Ok(())
     }
 
     async fn start_chain(&self) -> Result<Chain> {
@@ -340,11 +353,6 @@ impl<'a> Worker<'a> {
 
     async fn end_chain(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         if let Err(error) = Box::pin(self.add_bridge(old, new)).await {
-            if let Some(last) = old.last().filter(|_| is_lost(&error))
-                && let Some(time_ms) = old.time_ms(self.storage, last).await?
-            {
-                self.client.report_overflow(time_ms).await?;
-            }
             self.notice(format!("the times since the last cut cannot be restored, and a standby will have to load the new chain in full: {error}"));
         }
         self.client.end_chain(&old.name).await?;

@@ -128,17 +128,6 @@ impl EventLog {
         }
     }
 
-    /// Records that no backup has the changes since `since_ms`, because the shards have dropped some.
-    pub fn record_backup_gap(&mut self, since_ms: u64, now_ms: u64) {
-        let (from, to) = (format_time(since_ms), format_time(now_ms));
-        let message = format!(
-            "the changes held for backups overflowed, so the moments from {from} to {to} cannot be restored"
-        );
-        let mut overflowed = event(now_ms, BACKUP_OVERFLOWED, "cluster", &message);
-        overflowed.severity = Some(Severity::Warning);
-        self.extend([overflowed]);
-    }
-
     /// Records once that the meta group has dropped changes of definitions since the backup of `since_ms`.
     pub fn record_lost_definitions(&mut self, since_ms: u64, now_ms: u64) {
         let message = format!(
@@ -153,8 +142,8 @@ impl EventLog {
         }
     }
 
-    /// The last event of [`Self::record_backup_gap`] whose time is not in the future.
-    pub fn last_backup_gap(&self, now_ms: u64) -> Option<&ClusterEvent> {
+    /// The last event of [`Self::record_lost_definitions`] whose time is not in the future.
+    pub fn last_lost_definitions(&self, now_ms: u64) -> Option<&ClusterEvent> {
         self.0.iter().rfind(|event| event.kind == BACKUP_OVERFLOWED && !is_future(event.time_ms, now_ms))
     }
 

@@ -126,10 +126,6 @@ impl BackupService {
                 events::record_backup_failure(&self.node, &reason);
                 Ok(done(()))
             }
-            Some(Call::OverflowedSinceMs(since_ms)) => {
-                self.node.observed.lock().events.record_backup_gap(since_ms, now_ms());
-                Ok(done(()))
-            }
             Some(Call::IsHalfFull(chain)) => {
                 self.ask_meta_leader(|| chains::is_half_full(&self.node, &chain).into()).await
             }
@@ -268,7 +264,6 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
         | Some(
             Call::Time(_)
             | Call::Failure(_)
-            | Call::OverflowedSinceMs(_)
             | Call::IsHalfFull(_)
             | Call::LastCutIn(_)
             | Call::Cut(_)

@@ -93,9 +93,17 @@ impl Worker<'_> {
         }
         let collections = Box::pin(self.reach_exact_cut(&mut cut, &head, drained)).await?;
         Box::pin(self.add_history(&mut cut, chain, &head)).await?;
+        let is_bridged = head.bridge.is_some();
         let summary = self.commit(chain, head, &cut).await?;
         if self.client.map().await?.has(Feature::RestoredPages) {
-            let stored = StoredCut { location: self.storage.fingerprint(), cut: cut.number, collections };
+            let stored = StoredCut {
+                location: self.storage.fingerprint(),
+                cut: cut.number,
+                collections,
+                time_ms: cut.time_ms,
+                is_one_off: self.options.one_off,
+                lost: Box::pin(self.lost_before(chain, is_bridged)).await?,
+            };
             self.client.record_cut(&chain.name, stored).await?;
         }
         (self.observer)(Event::Cut(summary.clone()));

@@ -11,6 +11,8 @@ use super::{changed, put_collection, references, refuse, standby, subscriptions}
 const COUNT_MAX: usize = 16;
 /// The locations whose last cut is remembered (I8).
 const LOCATIONS_MAX: usize = 64;
+/// The spans of lost moments that are remembered (I8).
+const LOST_MAX: usize = 4;
 const NAME_BYTES_MAX: usize = 1024;
 
 pub(super) fn apply(catalog: &mut wire::Catalog, change: wire::BackupChange) -> wire::CatalogReply {
@@ -101,13 +103,33 @@ fn record_cut(catalog: &mut wire::Catalog, chain: &str, stored: wire::StoredCut)
         }
         map.epoch += 1;
     }
+    note_lost(catalog, &stored);
     let cuts = &mut catalog.stored_cuts;
     cuts.retain(|known| known.location != stored.location);
     if cuts.len() >= LOCATIONS_MAX {
         cuts.remove(0);
     }
-    cuts.push(wire::StoredCut { collections: Vec::new(), ..stored });
+    cuts.push(wire::StoredCut { collections: Vec::new(), lost: None, ..stored });
     Ok(())
+}
+
+/// A location's first backup loses nothing, nor does one of a series of one-off backups.
+fn note_lost(catalog: &mut wire::Catalog, stored: &wire::StoredCut) {
+    let Some(mut lost) = stored.lost else { return };
+    let previous = catalog.stored_cuts.iter().find(|known| known.location == stored.location);
+    if stored.is_one_off && previous.is_none_or(|previous| previous.is_one_off) {
+        return;
+    }
+    if lost.since_ms == 0 {
+        lost.since_ms = previous.map_or(0, |previous| previous.time_ms);
+    }
+    let spans = &mut catalog.lost_moments;
+    if (1..lost.until_ms).contains(&lost.since_ms) && !spans.contains(&lost) {
+        if spans.len() >= LOST_MAX {
+            spans.remove(0);
+        }
+        spans.push(lost);
+    }
 }
 
 /// How many collections of the restore were not deleted.
@@ -225,8 +247,8 @@ mod tests {
     }
 
     fn record(catalog: &mut wire::Catalog, location: usize, cut: u64, collections: &[u32]) {
-        let stored =
-            wire::StoredCut { location: location.to_string(), cut, collections: collections.to_vec() };
+        let (location, collections) = (location.to_string(), collections.to_vec());
+        let stored = wire::StoredCut { location, cut, collections, ..Default::default() };
         change(catalog, "near", Action::RecordCut(stored));
     }
 
@@ -257,6 +279,27 @@ mod tests {
         let older = &mut with_gaps(Feature::RestoredPages.format_before());
         record(older, 0, 1, &[1, 2]);
         assert_eq!((lacking(older, "near"), older.stored_cuts.len()), (Some(vec![1, 2]), 0));
+    }
+
+    #[test]
+    fn only_moments_after_an_earlier_backup_are_lost() {
+        let catalog = &mut with_gaps(Feature::RestoredPages.format());
+        let mut start = |since_ms, time_ms, is_one_off| {
+            let lost = Some(wire::LostMoments { since_ms, until_ms: time_ms });
+            let stored = wire::StoredCut { time_ms, is_one_off, lost, ..Default::default() };
+            for _ in 0..2 {
+                change(catalog, "near", Action::RecordCut(stored.clone()));
+            }
+            Vec::from_iter(catalog.lost_moments.iter().map(|lost| (lost.since_ms, lost.until_ms)))
+        };
+        assert!(start(0, 10, true).is_empty());
+        assert!(start(10, 20, true).is_empty());
+        assert_eq!(start(20, 30, false), [(20, 30)]);
+        // The location's files are gone.
+        assert_eq!(start(0, 40, false), [(20, 30), (30, 40)]);
+        assert_eq!(start(40, 50, true).len(), 3);
+        start(50, 60, false);
+        assert_eq!(start(60, 70, false), [(30, 40), (40, 50), (50, 60), (60, 70)]);
     }
 
     #[test]

@@ -29,6 +29,7 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartTimeRepair) -
     }
     catalog.backup_leases.retain(|_, lease| lease.expires_ms <= stamp_ms.saturating_add(LEASE_MS_MAX));
     catalog.last_backup.take_if(|last| last.time_ms > stamp_ms);
+    catalog.lost_moments.retain(|lost| lost.until_ms <= stamp_ms);
     let kind = OperationKind::Time.into();
     operations::add(catalog, wire::Operation { kind, ttl_max_ms, started_ms: stamp_ms, ..Default::default() })
 }

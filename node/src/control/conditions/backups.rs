@@ -2,6 +2,7 @@
 
 use borough_proto::age::is_future;
 use borough_proto::conditions::{Condition, Kind, text};
+use borough_proto::http_api::format_time;
 use borough_proto::wire;
 
 use super::Facts;
@@ -14,7 +15,9 @@ const COVER: &str = "run `borough backup run --to LOCATION`";
 const RECORD: &str = "run `borough backup run --to LOCATION`, without --one-off, at least every three days";
 const KEEP_UP: &str = "keep `borough backup run --to LOCATION --every 1h` running, which backs up early when \
                        needed, or raise limits.changes-held-bytes-max";
-/// How long an overflow is reported after a full backup has followed it.
+const EXPLAIN: &str =
+    "the output of the backup at the end of that time says why; this warning ends a day after it";
+/// How long lost moments are reported.
 const RECENT_MS: u64 = 24 * 3600 * 1000;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
@@ -26,12 +29,17 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let last_ms = facts.catalog.last_backup.as_ref().map(|last| last.time_ms);
     let failure = facts.observed.events.backup_failure_since(last_ms.unwrap_or(0), facts.now_ms);
     let failing = failure.map(|event| Kind::BACKUP_FAILING.warning("cluster", &event.message, RETRY));
-    let gap = last_ms.and_then(|_| gap(facts.map, facts.observed, facts.now_ms));
+    let gap = last_ms.and_then(|_| gap(facts.map, &facts.catalog.lost_moments, facts.observed, facts.now_ms));
     failing.into_iter().chain(overdue(facts, last_ms)).chain(gap).collect()
 }
 
-/// What can be restored from no location, although the cluster has been backed up.
-fn gap(map: &wire::ClusterMap, observed: &Observed, now_ms: u64) -> Option<Condition> {
+/// What cannot be restored, although the cluster has been backed up.
+fn gap(
+    map: &wire::ClusterMap,
+    lost: &[wire::LostMoments],
+    observed: &Observed,
+    now_ms: u64,
+) -> Option<Condition> {
     let warning = |message: &str, remedy: &str| Some(Kind::BACKUP_GAP.warning("cluster", message, remedy));
     if map.backup_chains.is_empty() {
         return warning(
@@ -54,10 +62,26 @@ fn gap(map: &wire::ClusterMap, observed: &Observed, now_ms: u64) -> Option<Condi
             0 => String::new(),
             count => format!(" and {count} more"),
         };
-        return warning(&format!("no backup has the restored collection {}{others} yet", first.name), COVER);
+        let chains = Vec::from_iter(intact.iter().map(|(chain, _)| chain.as_str())).join(", ");
+        let message = format!(
+            "no backup chain that is still recorded ({chains}) has the restored collection {}{others} yet",
+            first.name
+        );
+        return warning(&message, COVER);
     }
-    let past = observed.events.last_backup_gap(now_ms)?;
-    warning(&past.message, KEEP_UP).filter(|_| now_ms.saturating_sub(past.time_ms) < RECENT_MS)
+    let is_recent = |time_ms: u64| !is_future(time_ms, now_ms) && now_ms.saturating_sub(time_ms) < RECENT_MS;
+    let span = |lost: &wire::LostMoments| {
+        format!("from {} to {}", format_time(lost.since_ms), format_time(lost.until_ms))
+    };
+    let spans = Vec::from_iter(lost.iter().filter(|lost| is_recent(lost.until_ms)).map(span));
+    if !spans.is_empty() {
+        return warning(
+            &format!("a backup location cannot restore the moments {}", spans.join(" and ")),
+            EXPLAIN,
+        );
+    }
+    let past = observed.events.last_lost_definitions(now_ms)?;
+    warning(&past.message, KEEP_UP).filter(|_| is_recent(past.time_ms))
 }
 
 fn overdue(facts: &Facts<'_>, last_ms: Option<u64>) -> Option<Condition> {
@@ -88,18 +112,23 @@ mod tests {
         let mut observed = Observed::new(Duration::from_secs(60), Duration::from_secs(600));
         let copy = wire::CollectionInfo { id: 1, name: "copy".to_owned(), ..Default::default() };
         let mut map = wire::ClusterMap { collections: vec![copy], ..Default::default() };
-        let said = |map: &wire::ClusterMap| gap(map, &observed, 0).map(|found| found.message);
+        let said = |map: &wire::ClusterMap| gap(map, &[], &observed, 0).map(|found| found.message);
         assert!(said(&map).unwrap().contains("not being recorded"));
         map.backup_chains = [("near".to_owned(), 1), ("far".to_owned(), 2)].into();
         for chain in ["near", "far"] {
             assert_eq!(said(&map), None);
             map.chain_gaps.insert(chain.to_owned(), wire::ChainGap { collections: vec![1], closed_ms: None });
         }
-        assert_eq!(said(&map).unwrap(), "no backup has the restored collection copy yet");
+        assert_eq!(
+            said(&map).unwrap(),
+            "no backup chain that is still recorded (far, near) has the restored collection copy yet"
+        );
 
         map.chain_gaps.clear();
-        observed.events.record_backup_gap(0, 1000);
-        assert!(gap(&map, &observed, RECENT_MS).unwrap().message.contains("overflowed"));
-        assert_eq!(gap(&map, &observed, RECENT_MS + 1000), None);
+        let lost = [wire::LostMoments { since_ms: 1, until_ms: 1000 }];
+        assert!(gap(&map, &lost, &observed, RECENT_MS).unwrap().message.contains("the moments from"));
+        observed.events.record_lost_definitions(0, 1000);
+        assert!(gap(&map, &[], &observed, RECENT_MS).unwrap().message.contains("overflowed"));
+        assert_eq!(gap(&map, &lost, &observed, RECENT_MS + 1000), None);
     }
 }

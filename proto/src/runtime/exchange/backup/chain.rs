@@ -59,14 +59,6 @@ impl BackupClient {
         self.call(None, Call::Failure(reason.to_owned())).await.map(drop)
     }
 
-    /// Tells the cluster that the changes since the cut of `time_ms` are in no backup, and never will be.
-    ///
-    /// # Errors
-    /// [`BackupError`].
-    pub async fn report_overflow(&self, time_ms: u64) -> Result<(), BackupError> {
-        self.call(None, Call::OverflowedSinceMs(time_ms)).await.map(drop)
-    }
-
     /// Records a cut of `chain` as the last in its location, and closes the chain's gap. Needs data format 8.
     ///
     /// # Errors
