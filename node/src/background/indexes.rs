@@ -29,6 +29,9 @@ const SHORT_STEP_DOCUMENTS: usize = 64;
 const LONG_STEP_DOCUMENTS: usize = 4000;
 /// Without requests a build takes this many overlapping steps before it looks for them again.
 const STEPS_AT_ONCE: u32 = 4;
+/// Without requests, the builds of this many collections of a shard start together. Most collections of a large catalog
+/// need only one step, and every report and catalog change in the meantime costs work for each open build.
+const COLLECTIONS_AT_ONCE: usize = 64;
 
 /// Runs until the node stops.
 pub async fn run(node: Arc<Node>) {
@@ -109,6 +112,7 @@ async fn build(node: &Arc<Node>) {
     let mut sizes = BTreeMap::new();
     loop {
         let (mut before, mut worked) = (std::mem::take(&mut sizes), false);
+        Box::pin(start_together(node)).await;
         for (leader, index) in led_indexes(node, |index| !index.built || index.dropped) {
             // The list may be long, and `define` builds the empty ones meanwhile.
             let Some(index) = leader.machine().indexes.load().by_id(index.info.id).cloned() else { continue };
@@ -120,6 +124,34 @@ async fn build(node: &Arc<Node>) {
         if !(measure(node).await || worked) {
             sleep(POLL).await;
         }
+    }
+}
+
+/// Takes a short first step of each build, in the shards where many collections wait for one.
+async fn start_together(node: &Arc<Node>) {
+    let waiting = led_indexes(node, |index| !index.built && !index.dropped && index.cursor.is_empty());
+    for shard in waiting.chunk_by(|one, other| one.0.id() == other.0.id()) {
+        // The steps of one collection would wait for each other's locks.
+        let collections =
+            Vec::from_iter(shard.chunk_by(|one, other| one.1.info.collection == other.1.info.collection));
+        if collections.len() < COLLECTIONS_AT_ONCE {
+            continue;
+        }
+        for together in collections.chunks(COLLECTIONS_AT_ONCE) {
+            if node.pacer().allowance().has_requests {
+                return;
+            }
+            let starts: Vec<_> = together.iter().map(|builds| start(builds)).collect();
+            join_all(starts).await;
+        }
+    }
+}
+
+async fn start(builds: &[(Leader, Arc<Index>)]) {
+    for (leader, index) in builds {
+        let Some(index) = leader.machine().indexes.load().by_id(index.info.id).cloned() else { continue };
+        let _step = leader.machine().index_steps.read().await;
+        logged(Box::pin(backfill::step(leader, &index, SHORT_STEP_DOCUMENTS)).await);
     }
 }
 
