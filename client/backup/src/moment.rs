@@ -16,7 +16,7 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Result, ensure};
 use borough_proto::positions::{HashRange, Positions};
@@ -34,8 +34,8 @@ pub(crate) struct Moment {
     transactions: HashSet<u64>,
     /// The collections that the included changes belong to.
     pub collections: HashSet<u32>,
-    /// Likewise for subscriptions.
-    pub subscriptions: HashSet<u64>,
+    /// Likewise for subscriptions, each with its collection if one of the changes has queued an event.
+    pub subscriptions: HashMap<u64, Option<u32>>,
     /// The seeks up to this epoch of the cluster map are included whole, however long the shards took for them.
     pub epoch: u64,
     /// How many of the writes up to the moment an erasure has since turned into removals.
@@ -91,8 +91,12 @@ impl Survey {
         if origin.stamp_ms <= self.moment.time_ms {
             self.moment.transactions.extend(origin.part.map(|part| part.transaction));
             self.moment.collections.extend(collection);
-            let events = record.backlog.iter().flat_map(|change| &change.events);
-            self.moment.subscriptions.extend(events.map(|event| event.subscription));
+            if let Some(change) = &record.backlog {
+                for event in &change.events {
+                    let source = self.moment.subscriptions.entry(event.subscription).or_default();
+                    *source = source.or(change.record.as_ref().map(|queued| queued.collection));
+                }
+            }
             self.moment.epoch = self.moment.epoch.max(origin.seek);
             self.moment.erased_writes += u64::from(origin.erased);
         } else if let Some((part, collection)) = origin.part.zip(collection) {

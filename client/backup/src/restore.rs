@@ -94,7 +94,8 @@ pub async fn restore(
     let (mut plan, unfinished) = Box::pin(choose(client, storage, options, observer)).await?;
     plan.check_pin(options.pin.as_deref())?;
     let is_chosen = |name: &str| options.collection.as_ref().is_none_or(|only| only == name);
-    plan.settle(options.definitions, Purpose::Restore, is_chosen, observer)?;
+    let purpose = if options.skip_subscriptions { Purpose::RestoreUnsubscribed } else { Purpose::Restore };
+    plan.settle(options.definitions, purpose, is_chosen, observer)?;
     let cut = &plan.cut;
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);

@@ -103,6 +103,7 @@ impl Plan {
         let mut unknown_collections = HashSet::new();
         if let Some(doubt) = &mut doubt {
             unknown_collections = doubt.add_written(&mut earlier, moment.collections.clone());
+            doubt.add_subscribed(&earlier, &moment.subscriptions);
         } else {
             let history = until(&plan.cut.history, &moment);
             moment.epoch = history.last().map_or(0, |change| change.epoch);
@@ -189,7 +190,7 @@ fn until<'a>(history: &'a [Change], moment: &Moment) -> &'a [Change] {
             || change.epoch <= moment.epoch
             || change.created.iter().any(|id| moment.collections.contains(id))
             // Only a new subscription has its id as its revision.
-            || defined.any(|info| info.id == info.revision && moment.subscriptions.contains(&info.id))
+            || defined.any(|info| info.id == info.revision && moment.subscriptions.contains_key(&info.id))
     };
     history.iter().rposition(is_needed).and_then(|last| history.get(..=last)).unwrap_or_default()
 }

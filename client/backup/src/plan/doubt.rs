@@ -1,7 +1,7 @@
 //! What a restore does if the backups cannot tell the definitions of a moment: it lists how the two cuts around the
 //! moment differ, and refuses unless the operator has chosen one of them.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use anyhow::{Result, bail};
 use borough_proto::wire;
@@ -35,6 +35,8 @@ impl Side {
 pub(crate) enum Purpose {
     /// To create collections with their definitions.
     Restore,
+    /// Likewise, but without their subscriptions.
+    RestoreUnsubscribed,
     /// To change documents in the live collections. It only matters which collection had each name.
     InPlace,
 }
@@ -45,11 +47,21 @@ struct Difference {
     text: String,
     /// The name belongs to another collection in the later cut.
     is_replaced: bool,
+    /// Set for what the recorded changes show, but neither side restores.
+    unknown: Option<Unknown>,
+}
+
+#[derive(Clone, Copy)]
+enum Unknown {
+    Collection,
+    Subscription,
 }
 
 /// How the cuts around a moment differ.
 pub(crate) struct Doubt {
     differences: Vec<Difference>,
+    /// The names that cannot have belonged to an unknown collection at the moment.
+    taken: Vec<String>,
     /// Without its files.
     later: Cut,
 }
@@ -71,7 +83,7 @@ impl Doubt {
         let restoring = later.restoring.iter().cloned().chain(installed).collect();
         let (number, restores) = (later.number, later.restores.clone());
         let later = Cut { number, collections, subscriptions, restoring, restores, ..Cut::default() };
-        Self { differences: differences(earlier, &later), later }
+        Self { differences: differences(earlier, &later), taken: Vec::new(), later }
     }
 
     pub(super) fn has_replaced(&self) -> bool {
@@ -105,9 +117,32 @@ impl Doubt {
                 "neither cut has {} of the collections that were written to, so neither restores them",
                 written.len()
             );
-            self.differences.push(Difference { collection: String::new(), text, is_replaced: false });
+            let unknown = Some(Unknown::Collection);
+            self.differences.push(Difference {
+                collection: String::new(),
+                text,
+                is_replaced: false,
+                unknown,
+            });
+            let lasting: HashSet<_> = self.later.collections.iter().map(|new| new.id).collect();
+            let taken = earlier.collections.iter().filter(|old| lasting.contains(&old.id));
+            self.taken = taken.map(|old| old.name.clone()).collect();
         }
         written
+    }
+
+    /// Notes the collections whose events were `queued` for a subscription that neither cut has.
+    pub(super) fn add_subscribed(&mut self, earlier: &Cut, queued: &HashMap<u64, Option<u32>>) {
+        let listed = earlier.subscriptions.iter().chain(&self.later.subscriptions).flatten();
+        let known: HashSet<_> = listed.map(|one| one.definition.id).collect();
+        let sources: HashSet<_> =
+            queued.iter().filter(|(id, _)| !known.contains(*id)).filter_map(|(_, source)| *source).collect();
+        for Collection { name, .. } in earlier.collections.iter().filter(|old| sources.contains(&old.id)) {
+            let text =
+                format!("neither cut has a subscription of {name} that got events, so neither restores it");
+            let unknown = Some(Unknown::Subscription);
+            self.differences.push(Difference { collection: name.clone(), text, is_replaced: false, unknown });
+        }
     }
 }
 
@@ -124,8 +159,14 @@ impl Plan {
         let Some(doubt) = self.between.as_ref().and_then(|between| between.doubt.as_ref()) else {
             return Ok(());
         };
-        let matters = |difference: &&Difference| {
-            is_chosen(&difference.collection) && (purpose == Purpose::Restore || difference.is_replaced)
+        let matters = |difference: &&Difference| match (purpose, difference.unknown) {
+            (Purpose::InPlace, _) => difference.is_replaced && is_chosen(&difference.collection),
+            (Purpose::RestoreUnsubscribed, Some(Unknown::Subscription)) => false,
+            // It may have had the chosen name.
+            (_, Some(Unknown::Collection)) => {
+                is_chosen("") || !doubt.taken.iter().any(|name| is_chosen(name))
+            }
+            _ => is_chosen(&difference.collection),
         };
         let found = Vec::from_iter(doubt.differences.iter().filter(matters));
         if found.is_empty() {
@@ -151,8 +192,13 @@ impl Plan {
         observer(Event::Notice(format!(
             "using the definitions of cut {chosen}; these changed between cuts {first} and {last}:{list}"
         )));
-        for unknown in found.iter().filter(|one| one.collection.is_empty()) {
-            observer(Event::not_restored("collection", "", unknown.text.clone()));
+        for one in found {
+            let kind = match one.unknown {
+                Some(Unknown::Collection) => "collection",
+                Some(Unknown::Subscription) => "subscription",
+                None => continue,
+            };
+            observer(Event::not_restored(kind, "", one.text.clone()));
         }
         Ok(())
     }
@@ -179,7 +225,7 @@ fn verb<T>(old: Option<&T>, new: Option<&T>, is_same: impl Fn(&T, &T) -> bool) -
 fn differences(earlier: &Cut, later: &Cut) -> Vec<Difference> {
     let mut found = Vec::new();
     let mut add = |collection: &String, text: String, is_replaced: bool| {
-        found.push(Difference { collection: collection.clone(), text, is_replaced });
+        found.push(Difference { collection: collection.clone(), text, is_replaced, unknown: None });
     };
     let mut kept = HashSet::new();
     for (name, old, new) in pair::<Collection>([&earlier.collections, &later.collections], |one| &one.name) {

@@ -1,5 +1,7 @@
 //! The definitions of cuts and moments, on chains in a real directory.
 
+use std::sync::Mutex;
+
 use borough_proto::positions::Positions;
 use borough_proto::wire::{self, BacklogChange, ChangeOrigin, CopyRecord, QueuedEvent};
 
@@ -7,7 +9,7 @@ use super::{Plan, Point, Purpose, Side};
 use crate::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Change, Collection, Cut, Head, Lineage, Subscription};
-use crate::{Chain, Storage};
+use crate::{Chain, Event, Storage};
 
 /// Cut N is taken at N times this.
 const EVERY_MS: u64 = 100_000;
@@ -237,5 +239,45 @@ async fn without_a_history_or_right_clocks_the_operator_chooses_a_side() {
         let refusal = backup.settled(150_000, None, Purpose::InPlace, None).await;
         assert!(refusal.contains("swapped was replaced") && !refusal.contains("email"), "{refusal}");
         assert!(backup.settled(170_000, None, Purpose::InPlace, None).await.contains("swapped(b)"));
+    }
+}
+
+#[tokio::test]
+async fn what_the_changes_show_but_neither_cut_has_is_not_restored() {
+    let (jobs, users) = (collection(1, "jobs", &[]), collection(2, "users", &[]));
+    let mut backup = Backup::new(vec![jobs, users.clone(), collection(3, "gone", &[])]).await;
+    backup.add(vec![Change { subscriptions: vec![subscription(8, &users)], ..at(0) }], &[], false).await;
+    let queued = |subscription, collection| {
+        let mut record = event(subscription, 220_000, 0);
+        record.backlog.as_mut().unwrap().record =
+            Some(wire::ChangeRecord { collection, ..Default::default() });
+        record
+    };
+    let deletion = Change { deleted: [(3, "gone".to_owned())].into(), ..at(0) };
+    let records = [queued(7, 1), queued(8, 2), event(7, 221_000, 0), write(4, 230_000)];
+    backup.add(vec![deletion], &records, false).await;
+    for (time_ms, purpose, only, expected) in [
+        (210_000, Purpose::Restore, None, ""),
+        (250_000, Purpose::Restore, None, "collection subscription"),
+        (250_000, Purpose::Restore, Some("jobs"), "subscription"),
+        (250_000, Purpose::Restore, Some("users"), ""),
+        (250_000, Purpose::Restore, Some("gone"), "collection"),
+        (250_000, Purpose::Restore, Some("brief"), "collection"),
+        (250_000, Purpose::RestoreUnsubscribed, Some("jobs"), ""),
+        (250_000, Purpose::InPlace, None, ""),
+    ] {
+        for side in [Side::Earlier, Side::Later] {
+            let kinds = Mutex::new(Vec::new());
+            let observer = |event| {
+                if let Event::NotRestored(one) = event {
+                    kinds.lock().unwrap().push(one.kind);
+                }
+            };
+            let is_chosen = |name: &str| only.is_none_or(|only| only == name);
+            backup.plan(time_ms).await.settle(Some(side), purpose, is_chosen, &observer).unwrap();
+            assert_eq!(kinds.into_inner().unwrap().join(" "), expected, "{only:?} at {time_ms}");
+        }
+        let unsettled = backup.settled(time_ms, None, purpose, only).await;
+        assert_eq!(unsettled.contains("neither cut has"), !expected.is_empty(), "{unsettled}");
     }
 }

@@ -157,8 +157,8 @@ pub(super) fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collecti
     let found = chosen.first_mut().with_context(|| {
         let names: Vec<_> = cut.collections.iter().map(|collection| &collection.name).collect();
         format!(
-            "the backup of {} has no collection {name:?}, only {names:?}\nhint: if it was deleted, choose an earlier time \
-             with --cut or --at",
+            "the backup of {} has no collection {name:?}, only {names:?}\nhint: if it was backed up at another time, \
+             choose that with --cut or --at; see `borough backup list`",
             format_time(cut.time_ms)
         )
     })?;

@@ -189,8 +189,7 @@ async fn restoring_one_collection_keeps_the_others_covered() -> Result<()> {
     let elsewhere = Shell::new(&cluster, "elsewhere");
     elsewhere.ok("backup run --to @ --one-off").await?;
     elsewhere.ok("restore --from @ --collection flags --replace").await?;
-    until(HEAL_LIMIT, "a warning", || shell.says("doctor", "is still recorded"))
-        .await?;
+    until(HEAL_LIMIT, "a warning", || shell.says("doctor", "is still recorded")).await?;
     shell.ok(r#"put users 1 {"v":"later"}"#).await?;
     let later = moment().await?;
     shell.ok("delete users 1").await?;

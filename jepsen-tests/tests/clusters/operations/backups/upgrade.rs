@@ -75,5 +75,15 @@ async fn unrecorded_definitions(shell: &Shell) -> Result<()> {
     let line = format!("restore --from @ --at {} --collection people --as then", moment().await?);
     shell.fails(&line, "index email of people was created").await?;
     shell.ok(&format!("{line} --definitions later")).await?;
-    shell.says("index list then", "email").await.map(drop)
+    shell.says("index list then", "email").await?;
+
+    shell.ok("backup run --to @").await?;
+    for line in ["subscription create brief --collection people", "put people 1 {}"] {
+        shell.ok(line).await?;
+    }
+    let line = format!("restore --from @ --at {} --collection people --as unheard", moment().await?);
+    shell.ok("subscription delete brief").await?;
+    shell.fails(&line, "neither cut has a subscription of people").await?;
+    shell.fails(&format!("{line} --definitions earlier"), "not everything is as it was").await?;
+    shell.ok("get unheard 1").await.map(drop)
 }
