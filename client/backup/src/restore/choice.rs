@@ -210,6 +210,20 @@ impl Job<'_> {
             "{}; nothing was changed\nhint: overwrite with --replace, or restore a copy with --collection NAME --as NEW",
             occupied.join(", ")
         );
+        // The catalog would drop the option, and a resumed restore could no longer tell.
+        for info in map.wire().subscriptions.iter().filter(|info| !ids.contains(&info.collection)) {
+            let wire::SubscriptionInfo { name, max_attempts, .. } = info;
+            let name_of = |id| map.wire().collections.iter().find(|one| one.id == id).map(|one| &one.name);
+            if ids.contains(&info.dead_letters)
+                && let Some((source, dead)) = name_of(info.collection).zip(name_of(info.dead_letters))
+            {
+                anyhow::bail!(
+                    "subscription {name} keeps its dead letters in collection {dead}; nothing was changed\nhint: run \
+                     `borough subscription create {name} --collection {source} --no-dead-letters`, which keeps its events; \
+                     after the restore, run it with `--dead-letters {dead} --max-attempts {max_attempts}` instead"
+                );
+            }
+        }
         let mut lost = map.wire().subscriptions.iter().filter(|info| ids.contains(&info.collection));
         let is_unknown = self.plan.cut.subscriptions.is_none() && !self.options.skip_subscriptions;
         if let Some(info) = lost.next().filter(|_| is_unknown) {

@@ -68,7 +68,6 @@ impl Job<'_> {
         for subscription in &self.subscriptions {
             (self.observer)(subscriptions::report(subscription, &restore.subscriptions, &map));
         }
-        self.report_other_subscriptions(&map, restore);
         let is_touched = |info: &IndexInfo| {
             restore.closes(info.collection) || info.enforced().is_some_and(|to| restore.closes(to.target))
         };
@@ -116,24 +115,6 @@ impl Job<'_> {
                     "collection {name} is not in the backup of that time, so it stays as it is; delete it unless you need it"
                 );
                 (self.observer)(Event::not_restored("collection", name, message));
-            }
-        }
-    }
-
-    /// The subscriptions of other collections, which lose their dead letter collection when it is replaced.
-    fn report_other_subscriptions(&self, map: &ClusterMap, restore: &wire::Restore) {
-        for old in self.plan.cut.subscriptions.iter().flatten().filter(|_| !self.options.is_copy()) {
-            if let Some(live) = map.subscription(&old.name)
-                && let Some(dead_letters) = old.dead_letters.as_ref().and_then(|name| map.collection(name))
-                && restore.closes(dead_letters.id)
-                && !restore.closes(live.collection)
-                && live.dead_letters == 0
-            {
-                let message = format!(
-                    "subscription {} no longer has its dead letters in {}, so it retries events for ever; set that option again",
-                    old.name, dead_letters.name
-                );
-                (self.observer)(Event::not_restored("subscription", &old.name, message));
             }
         }
     }

@@ -105,12 +105,17 @@ pub async fn subscribed(cluster: &Cluster) -> Result<()> {
     shell.ok("subscription delete mailer").await?;
 
     shell.ok("collection create failed-jobs --sort-key").await?;
+    shell.ok("backup run --to @").await?;
     let options = json!({"collection": "jobs", "deadLetters": "failed-jobs", "maxAttempts": 2});
     cluster.http().put("/admin/v1/subscriptions/mailer", &options).expect(201).await?;
-    shell.ok("backup run --to @").await?;
-    shell
-        .fails("restore --from @ --collection failed-jobs --replace", "no longer has its dead letters")
-        .await?;
+    let restore = "restore --from @ --collection failed-jobs --replace";
+    let (create, option) =
+        ("subscription create mailer --collection jobs", "--dead-letters failed-jobs --max-attempts 2");
+    ensure!(shell.fails(restore, option).await?.contains(&format!("{create} --no-dead-letters")));
+    shell.says("subscription show mailer", "failed-jobs").await?;
+    shell.ok(&format!("{create} --no-dead-letters")).await?;
+    shell.ok(restore).await?;
+    shell.ok(&format!("{create} {option}")).await?;
     shell.ok("subscription delete mailer").await.map(drop)
 }
 
