@@ -89,6 +89,13 @@ impl Keys {
         self.public.keys().cloned().collect()
     }
 
+    /// Exactly the `wanted` public keys, if all were given. An empty list is refused, since it would turn encryption off.
+    pub fn only(&self, wanted: &[String]) -> Option<Self> {
+        let found = wanted.iter().map(|key| Some((key.clone(), self.public.get(key)?.clone())));
+        let keys = Self { public: found.collect::<Option<_>>()?, ..Self::default() };
+        (keys.is_empty() == self.is_empty()).then_some(keys)
+    }
+
     pub fn has_private(&self, wanted: &[String]) -> bool {
         wanted.iter().any(|key| self.private.contains_key(key))
     }

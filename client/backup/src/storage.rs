@@ -98,6 +98,11 @@ impl Storage {
         self.keys.has_private(fingerprints)
     }
 
+    /// For writing to a chain with these keys, if they are among the given ones.
+    pub(crate) fn encrypting_to(&self, fingerprints: &[String]) -> Option<Self> {
+        Some(Self { keys: Arc::new(self.keys.only(fingerprints)?), ..self.clone() })
+    }
+
     pub(crate) fn without_keys(&self) -> Self {
         Self { keys: Arc::default(), ..self.clone() }
     }

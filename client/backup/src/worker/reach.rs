@@ -188,15 +188,19 @@ impl Worker<'_> {
             )
         );
         let head = chain.head.clone()?;
-        ensure!(
-            !self.has_other_keys(&head),
+        // A restore may also have the keys of older chains.
+        let storage = self.storage.encrypting_to(&head.keys).ok_or_else(|| {
             hinted(
-                "that time is after the last cut, and an incremental backup needs exactly the keys of its chain",
-                "give those with --key-file, or wait for the backup job's next cut"
+                "that time is after the last cut, and an incremental backup needs all the keys of its chain",
+                "give those with --key-file, or wait for the backup job's next cut",
             )
-        );
-        head.authenticate(&self.storage.keys, &chain.name)?;
-        match Box::pin(self.store_cut(&chain, true)).await {
+        })?;
+        head.authenticate(&storage.keys, &chain.name)?;
+        let worker = Box::new(Worker {
+            lease: self.lease.impatient(),
+            ..Worker::new(self.client, &storage, self.options.clone(), self.observer)
+        });
+        match Box::pin(worker.store_cut(&chain, true)).await {
             Err(error) if is_lost(&error) => Err(lost(&last)),
             stored => stored.map(|(cut, _)| Some(cut)),
         }

@@ -13,7 +13,7 @@ use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Shell, one_node};
+use super::{Shell, moment, one_node};
 use crate::external::stdout;
 
 const MARKER: &str = "zq7marker";
@@ -143,6 +143,14 @@ pub async fn keys(source: &Cluster, target: &Cluster) -> Result<()> {
     to.fails(&format!("{restore} --replace --key-file {old}"), "not the given").await?;
     to.ok(&format!("{restore} --replace --key-file {old} --key-file {new}")).await?;
     to.ok(&format!("get {MARKER} later")).await?;
+    // With both keys, a restore still backs up, but only to the chain's key.
+    from.ok(&format!(r#"put {MARKER} recent {{"{MARKER}":"b"}}"#)).await?;
+    let both = format!("{restore} --replace --key-file {old} --key-file {new} --at {}", moment().await?);
+    let said = from.says(&both, "saved the latest changes").await?;
+    ensure!(!said.contains("cannot"), "{said}");
+    from.ok(&format!("get {MARKER} recent")).await?;
+    from.says(&rotate, "incremental").await?;
+    from.says(&format!("backup verify --from @ --deep --key-file {new}"), "0 problems").await?;
 
     let newest = async || {
         let cut = from.cuts().await?.pop().context("cut")?;
