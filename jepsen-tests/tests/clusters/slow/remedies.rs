@@ -192,7 +192,7 @@ async fn backups(cluster: &Cluster, operator: &Operator) -> Result<()> {
     let gap = operator.finds("changes are not being recorded").await?;
     shown_everywhere(cluster, Kind::BACKUP_GAP).await?;
     back_up(cluster, operator, &gap.fix).await?;
-    operator.passes("backups").await
+    operator.finds("cannot restore the moments from").await.map(drop)
 }
 
 async fn settings(cluster: &mut Cluster, operator: &Operator) -> Result<()> {

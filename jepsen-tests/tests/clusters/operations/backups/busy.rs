@@ -2,8 +2,10 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{
-    BackupOptions, Point, Storage, StorageOptions, Worker, connect, generate_key, read_documents,
+    BackupOptions, Chain, Point, Storage, StorageOptions, Worker, connect, generate_key, read_documents,
 };
+use borough_proto::http_api::format_time;
+use futures::TryStreamExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
@@ -24,7 +26,7 @@ async fn a_full_backup_stores_the_changes_while_it_copies_and_resumes_after_them
         ("BOROUGH_LIMITS__CHANGES_BYTES_MAX", "65536"),
         ("BOROUGH_LIMITS__CHANGES_HELD_BYTES_MAX", &held),
     ]);
-    let cluster =
+    let mut cluster =
         Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, env, ..Options::steady() }).await?;
     let (http, folder) = (cluster.http(), cluster.dir().join("busy"));
     http.put("/v1/users/deleted", &json!({})).expect(201).await?;
@@ -74,7 +76,8 @@ async fn a_full_backup_stores_the_changes_while_it_copies_and_resumes_after_them
     let cut = Box::pin(worker.run()).await?.context("no cut")?;
     ensure!(chain.ends_with(&cut.chain), "the backup has started again");
     check_eq!(read_documents(&storage, Point::Latest).await?.len(), 16);
-    Box::pin(a_job_leaves_no_gaps(&cluster)).await
+    Box::pin(a_job_leaves_no_gaps(&cluster)).await?;
+    Box::pin(lost_moments_are_reported(&mut cluster)).await
 }
 
 /// The chain above is abandoned by now, and keeps the shard's log full.
@@ -107,7 +110,57 @@ async fn a_job_leaves_no_gaps(cluster: &Cluster) -> Result<()> {
     }
     until(HEAL_LIMIT, "a warning", || shell.says("doctor", "have overflowed")).await?;
     shell.says("backup run --to @", "full backup").await?;
-    until(HEAL_LIMIT, "a lasting warning", || shell.says("doctor", "overflowed, so the moments from"))
-        .await
-        .map(drop)
+    reports_losses(&shell, 1).await
+}
+
+/// Waits until `doctor` names `count` lost spans, of which the last ends at the newest chain's first cut.
+async fn reports_losses(shell: &Shell, count: usize) -> Result<()> {
+    let storage = Storage::open(shell.backup.to_str().context("path")?, &StorageOptions::default())?;
+    let chain = Chain::list(&storage).await?.pop().context("no chain")?;
+    let (first, _) = chain.read(&storage, chain.cuts.clone()).try_next().await?.context("no cut")??;
+    let end = format!(" to {}", format_time(first.time_ms));
+    until(HEAL_LIMIT, "a lasting warning", || async {
+        let printed = shell.says("doctor --json", &end).await?;
+        let (_, spans) = printed.split_once("cannot restore the moments").context(printed.clone())?;
+        check_eq!(
+            spans.split('"').next().map(|spans| spans.matches(" to ").count()),
+            Some(count),
+            "{printed}"
+        );
+        Ok(())
+    })
+    .await
+}
+
+/// Adds the other causes to the overflow above.
+async fn lost_moments_are_reported(cluster: &mut Cluster) -> Result<()> {
+    let shell = Shell::new(cluster, "hourly");
+    // A bridge reaches the first of these chains, and one-off backups promise nothing.
+    for flags in ["--full --one-off", "--one-off"] {
+        shell.says(&format!("backup run --to @ {flags}"), "full backup").await?;
+    }
+    let mut job =
+        Process::start("job", cluster.dir(), &shell.words("backup run --to @ --every 1s"), &shell.env)?;
+    printed(&job, "incremental", 1).await?;
+    reports_losses(&shell, 2).await?;
+
+    let storage = Storage::open(shell.backup.to_str().context("path")?, &StorageOptions::default())?;
+    let chain = Chain::list(&storage).await?.pop().context("no chain")?;
+    std::fs::remove_dir_all(shell.backup.join(&chain.name).join("pages"))?;
+    printed(&job, ": missing", 1).await?;
+    until(HEAL_LIMIT, "a new chain", || async {
+        let newest = Chain::list(&storage).await?.pop().context("no chain")?;
+        ensure!(newest.cuts.start > chain.cuts.start && !newest.cuts.is_empty());
+        Ok(())
+    })
+    .await?;
+    reports_losses(&shell, 3).await?;
+    ensure!(job.terminate(HEAL_LIMIT).await?.success());
+
+    let key = cluster.dir().join("key.pub");
+    shell.says(&format!("backup run --to @ --key-file {}", key.display()), "full backup").await?;
+    let node = cluster.node_mut(1)?;
+    node.terminate().await?;
+    node.launch().await?;
+    reports_losses(&shell, 4).await
 }
