@@ -147,8 +147,6 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     let mut prometheus = Prometheus::start(&[cluster.router.addr.clone(), spare.addr()])?;
     prometheus.scrape_nodes(&cluster)?;
     under_load(&cluster, 4, "10000", healthy(&cluster, &prometheus)).await?;
-    back_up(&cluster, &backups, &["--one-off"], true).await?;
-    prometheus.expect(&["BackupGap"]).await?;
     slow_disks(&cluster, &mut prometheus).await?;
     careless_router(&cluster, &spare, &mut prometheus).await?;
     let shim = cluster.nodes.first().context("no node")?.shim()?;
@@ -163,6 +161,8 @@ async fn each_alert_fires_for_its_fault_and_none_on_a_healthy_cluster() -> Resul
     prometheus.expect(&["WritesBlocked"]).await?;
     cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, 0))?;
     prometheus.wait_for("absent(ALERTS)").await?;
+    back_up(&cluster, &backups, &["--one-off"], true).await?;
+    prometheus.expect(&["BackupGap"]).await?;
     for number in 0..200 {
         cluster.http().put("/v1/users/keyed", &json!({})).key(&format!("{number:0256}")).send().await?;
     }
