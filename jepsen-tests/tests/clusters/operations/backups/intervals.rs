@@ -7,7 +7,7 @@ use borough_backup::{Point, Storage, in_place};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::wait::until;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::Shell;
 use super::moments::moment;
