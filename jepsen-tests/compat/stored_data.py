@@ -7,9 +7,11 @@
 # rows are in no log of the new shards.
 #
 # Release 0.7 stored definitions with defaults that have changed since: an index that folds only A to Z, a subscription
-# that drops events, and a reference that an orphan keeps unenforced. Its backup chain has outlived two restores.
+# that drops events, and a reference that an orphan keeps unenforced. Its backup chain has outlived two restores, and
+# lacks the copy that one of them made. The chain continues only once that copy is deleted.
 
 import json
+import re
 import subprocess
 import tarfile
 import tempfile
@@ -97,8 +99,13 @@ def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterato
 
 def backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
     with dev(borough, directory / "restored", engine, expected.get("restoreInto", ())) as url:
-        options = expected.get("restore", ())
-        if failed := run([borough, "restore", "--from", "backup", "--router", url, *options], directory):
+        command = [borough, "restore", "--json", "--from", "backup", "--router", url, *expected.get("restore", ())]
+        failed = run(command, directory)
+        lacks = expected.get("backupLacks")
+        # The restore must fail for that collection, and for nothing else.
+        if lacks and not (failed and re.search(rf'"notRestored":\[{{[^{{}}]*"name":"{lacks}"[^{{}}]*}}]', failed[0])):
+            yield f"the restore did not report just {lacks} as missing: {failed}"
+        elif failed and not lacks:
             yield f"the restore failed: {failed[0]}"
             return
         requests = [request for request in expected["calls"] if not request["clusterOnly"]]
