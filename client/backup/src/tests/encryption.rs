@@ -176,18 +176,21 @@ async fn retention_names_the_old_chains_that_it_keeps() {
     let chains = [backup.add_chain(1).await, backup.add_chain(4).await, backup.add_chain(7).await];
     let mark = crate::format::encode_json(&serde_json::json!({"cut": 6})).unwrap();
     backup.storage.write("standbys/a.json", mark).await.unwrap();
-    backup.storage.write(&format!("{}/restores/a", chains[0].name), Vec::new()).await.unwrap();
+    let restore = format!("{}/restores/a", chains[0].name);
+    backup.storage.write(&restore, Vec::new()).await.unwrap();
     let (sender, warnings) = std::sync::mpsc::channel();
     let observer = |event: Event| {
         if let Event::Warning(text) = event {
             sender.send(text).unwrap();
         }
     };
-    crate::retention::prune(&backup.storage, Duration::ZERO, crate::now_ms(), &observer).await.unwrap();
-    for (chain, user) in chains.iter().zip(["a restore", "a standby"]) {
+    for (chain, user, left) in [(&chains[0], "a restore", &[1, 4, 7][..]), (&chains[1], "a standby", &[4, 7])]
+    {
+        crate::retention::prune(&backup.storage, Duration::ZERO, crate::now_ms(), &observer).await.unwrap();
         assert!(warnings.try_recv().unwrap().starts_with(&format!("kept chain {} for {user}", chain.name)));
+        assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), left);
+        backup.storage.delete(&restore).await.unwrap();
     }
-    assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), [1, 4, 7]);
 }
 
 #[test]

@@ -56,6 +56,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
 
 /// The command stops after the collection has opened, and is repeated after a write.
 async fn written_before_its_backup(cluster: &Cluster, shell: &Shell) -> Result<()> {
+    shell.ok("backup run --to @").await?;
     let mut options = RestoreOptions::default();
     (options.collection, options.replace) = (Some("shop".to_owned()), true);
     let (storage, nodes) =

@@ -119,12 +119,13 @@ async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClie
     client.finish_restore(restore.id).await?;
     http.get("/v1/users/expiring").expect(200).await?;
     http.put("/v1/copy/1", &json!({})).header("if-match", "\"10000000000\"").expect(200).await?;
-    // The chain outlives the restore, but its changes do not lead to the restored documents.
+    // The chain outlives the restore, and its next cut must copy the restored documents.
     let cut = client.cut("chain").await?;
     ensure!(
-        cut.closed_ms.is_some() && cut.left_out == ["copy"] && records_changes(cluster).await?,
+        cut.closed_ms.is_some() && cut.installed == restore.collections && cut.left_out.is_empty(),
         "{cut:?}"
     );
+    ensure!(records_changes(cluster).await?);
     client.end_chain("chain").await?;
     ends(cluster, client).await
 }
