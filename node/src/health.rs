@@ -16,16 +16,16 @@ pub fn warnings(node: &Node) -> Vec<String> {
     for (what, count) in [
         ("without a leader", leaderless(node).len()),
         ("being rebuilt", rebuilding(node)),
-        ("damaged", node.registry.damaged().len()),
+        ("damaged", node.disk.registry.damaged().len()),
     ] {
         if count > 0 {
             warnings.push(format!("replicas {what}: {count}"));
         }
     }
-    if node.dir.keeper().lacks_files() {
+    if node.disk.dir.keeper().lacks_files() {
         warnings.push("files are lost and not restored yet, so do not stop this node".to_owned());
     }
-    let unreachable = node.unreachable.lock();
+    let unreachable = node.membership.unreachable.lock();
     warnings.extend(
         unreachable.iter().map(|(peer, addr)| format!("node {} is unreachable at {addr}", peer.get())),
     );
@@ -63,7 +63,7 @@ pub fn leads_meta(node: &Node) -> bool {
 
 /// Whether too few voters of the meta group are reachable for a quorum, so that this node's map may be out of date.
 pub fn is_cut_off(node: &Node) -> bool {
-    let (map, unreachable) = (node.map.get(), node.unreachable.lock());
+    let (map, unreachable) = (node.map.get(), node.membership.unreachable.lock());
     let members = map.meta().into_iter().flat_map(|meta| &meta.replicas);
     let voters = members.filter(|member| member.role() != wire::ReplicaRole::Learner);
     let lost = voters.clone().filter(|voter| unreachable.contains_key(&NodeId(voter.node))).count();
@@ -72,7 +72,8 @@ pub fn is_cut_off(node: &Node) -> bool {
 
 /// As meta leader, names each silent node that is not `logged` yet, with its effect. Returns all silent nodes.
 fn log_silent_nodes(node: &Node, logged: &[u64]) -> Vec<u64> {
-    let silences = if leads_meta(node) { node.observed.lock().silences().to_vec() } else { Vec::new() };
+    let silences =
+        if leads_meta(node) { node.control.observed.lock().silences().to_vec() } else { Vec::new() };
     let (silent, map) = (silences.iter().map(|silence| silence.node).collect::<Vec<_>>(), node.map.get());
     for &wire::Silence { node: id, ms } in silences.iter().filter(|silence| !logged.contains(&silence.node)) {
         let mut shards_by_live = BTreeMap::new();

@@ -42,7 +42,7 @@ impl KeyBytesBudget {
         let (shares, used) = serving.fold((0, 0), |(shares, used), (_, shard)| {
             (shares + shard.machine.limit_factor(), used + shard.machine.header().idempotency_bytes)
         });
-        let spare = node.disk_free_bytes.load(Relaxed).saturating_sub(node.reserve().bytes());
+        let spare = node.disk.free_bytes.load(Relaxed).saturating_sub(node.disk.reserve.bytes());
         Self {
             explicit: Some(limits.idempotency_bytes_max).filter(|&bytes| bytes != 0),
             bytes_max: spare.saturating_add(used) / DISK_PARTS,

@@ -21,7 +21,6 @@ pub mod fencing;
 pub mod fuzzing;
 pub mod health;
 mod idempotency;
-mod internals;
 pub mod lifecycle;
 pub mod map;
 pub mod node;

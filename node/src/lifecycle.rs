@@ -157,7 +157,7 @@ async fn run_node(
     let _announcing = announce::start(&config, &dir, &checked, progress.clone(), incoming.is_none());
     let node = open::recover(config, dir, environment, checked, progress).await?;
     if let Some(budget) = local.and_then(|local| local.router_memory.get()) {
-        node.router_memory().get_or_init(|| Arc::clone(budget));
+        node.admission.router_memory.get_or_init(|| Arc::clone(budget));
     }
     let result = match open_replicas(&node, incoming, admin, progress).await {
         Ok(server) => {
@@ -170,7 +170,7 @@ async fn run_node(
         Err(error) => Err(error),
     };
     if result.is_ok() {
-        announce::forget_starts(&node.dir);
+        announce::forget_starts(&node.disk.dir);
         stop(&node).await;
     } else if tokio::time::timeout(STOP_AFTER_FAILURE_MAX, stop(&node)).await.is_err() {
         // An engine that has failed may never answer. What was acknowledged is in the log.
@@ -187,7 +187,7 @@ async fn open_replicas(
 ) -> Result<Serving, RunError> {
     let Some(incoming) = incoming else { return listen(node, admin, progress).await };
     let addr = node.config.advertise.clone();
-    let _ = node.advertised.set(Advertised { addr, admin: String::new() });
+    let _ = node.membership.advertised.set(Advertised { addr, admin: String::new() });
     open_stored(node, progress).await?;
     Ok(Box::pin(grpc(node, server::for_trusted(node), incoming)))
 }
@@ -202,7 +202,7 @@ async fn serve(
     // A node that crashes sooner than this spends more time starting than serving.
     let proving = async {
         tokio::time::sleep(start_took.max(node.config.raft.down_after)).await;
-        announce::forget_starts(&node.dir);
+        announce::forget_starts(&node.disk.dir);
         std::future::pending::<()>().await;
     };
     tokio::select! {
@@ -214,7 +214,7 @@ async fn serve(
             tracing::info!("this node was removed from the cluster: stopping; its data directory can be deleted");
         }
     }
-    node.leaving.store(true, Ordering::Relaxed);
+    node.membership.leaving.store(true, Ordering::Relaxed);
     // The server goes on while leaderships are handed over.
     tokio::select! {
         () = hand_over(node) => {}

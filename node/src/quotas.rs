@@ -46,7 +46,7 @@ pub(crate) fn of_command(
 
 /// The size of a collection outside the shard `own`.
 fn other_bytes(node: &Node, map: &ClusterMap, own: ShardId, collection: u32) -> u64 {
-    let (shards, remote) = (node.shards.load(), node.reports().remote_sizes.load());
+    let (shards, remote) = (node.shards.load(), node.reports.remote_sizes.load());
     let size = |id: u32| shards.get(&ShardId(id)).map_or(0, |shard| shard.machine.size(collection));
     let Some(remote) = remote.as_ref() else {
         return map.shards().iter().filter(|shard| shard.id != own.get()).map(|shard| size(shard.id)).sum();

@@ -24,27 +24,27 @@ const REGISTRATION_WAIT: Duration = Duration::from_secs(10);
 #[doc(hidden)]
 pub const CATCHING_UP: &str = "the node is catching up";
 
-/// Keeps the voters that have yet to catch up in `node.behind`, and returns when none is left.
+/// Keeps the voters that have yet to catch up in `node.membership.behind`, and returns when none is left.
 pub async fn catch_up(node: Arc<Node>) {
     let (started, mut maps, mut awaited) = (Instant::now(), node.map.watch(), BTreeSet::new());
     let catching_up = async {
         loop {
             // The stored map lacks the shards of a split that ended meanwhile. The map that admits this process has them.
             let is_map_final = node.is_admitted()
-                || (node.identity.get().is_some() && started.elapsed() >= REGISTRATION_WAIT);
+                || (node.membership.identity.get().is_some() && started.elapsed() >= REGISTRATION_WAIT);
             let new: BTreeSet<ReplicaId> =
                 needed(&node).into_iter().filter(|&id| awaited.insert(id)).collect();
             if new.is_empty() && is_map_final {
-                node.has_caught_up().store(true, Ordering::Relaxed);
-                return node.reports().send_now.notify_one();
+                node.membership.has_caught_up.store(true, Ordering::Relaxed);
+                return node.reports.send_now.notify_one();
             }
             if new.is_empty() {
                 let _ = tokio::time::timeout(RETRY, maps.changed()).await;
             }
-            node.behind.lock().clone_from(&new);
+            node.membership.behind.lock().clone_from(&new);
             let waits = new.into_iter().map(async |replica| {
                 wait_for(&node, replica).await;
-                node.behind.lock().remove(&replica);
+                node.membership.behind.lock().remove(&replica);
             });
             futures::future::join_all(waits).await;
         }
@@ -87,10 +87,10 @@ pub(crate) fn voters_behind(node: &Node) -> Vec<ReplicaId> {
 /// Why the node has not been ready yet, with figures that change while it makes progress.
 pub(crate) fn obstacle(node: &Node) -> Option<String> {
     // Until the meta leader has been told, `borough doctor` would call the node's shards under-replicated.
-    if node.reports().told_caught_up.load(Ordering::Relaxed) {
+    if node.reports.told_caught_up.load(Ordering::Relaxed) {
         return None;
     }
-    let behind = node.behind.lock().clone();
+    let behind = node.membership.behind.lock().clone();
     if behind.is_empty() {
         return Some("the node is registering with the cluster".to_owned());
     }

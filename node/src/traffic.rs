@@ -1,6 +1,5 @@
 //! What a node remembers about recent requests, in memory only: load, hot keys and refresh claims.
 
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -11,7 +10,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::config::LimitsConfig;
-use crate::internals::Internals;
 
 mod hot_keys;
 pub mod warm;
@@ -43,7 +41,7 @@ impl Ending {
 }
 
 pub struct Traffic {
-    pub admission: Admission,
+    pub shedding: Admission,
     /// Requests received and not yet answered.
     pub in_flight: AtomicUsize,
     /// The last nonzero percentage to refuse, and when it applied. See [`Self::answering`].
@@ -53,8 +51,6 @@ pub struct Traffic {
     pub requested: AtomicBool,
     idle_from: Mutex<Instant>,
     pub hot_keys: HotKeys,
-    /// Stored here only for `Node`, which fills it at the first use.
-    pub(crate) internals: OnceLock<Internals>,
     refresh_claims: Mutex<quick_cache::unsync::Cache<u64, ()>>,
     /// Latency, and counts by [`Ending`], for each of [`OPERATIONS`].
     metrics: [(Histogram, [Counter; 5]); OPERATIONS.len()],
@@ -63,14 +59,13 @@ pub struct Traffic {
 impl Traffic {
     pub fn new(limits: &LimitsConfig) -> Self {
         Self {
-            admission: Admission::new(limits.queue_delay_max, limits.queue_length_min, Delayed::Some),
+            shedding: Admission::new(limits.queue_delay_max, limits.queue_length_min, Delayed::Some),
             in_flight: 0.into(),
             held_percent: 0.into(),
             held_at: Mutex::new(Instant::now()),
             requested: false.into(),
             idle_from: Mutex::new(Instant::now()),
             hot_keys: HotKeys::default(),
-            internals: OnceLock::new(),
             refresh_claims: Mutex::new(quick_cache::unsync::Cache::new(REFRESH_CLAIMS_MAX)),
             metrics: OPERATIONS.map(|kind| {
                 let count = |result| counter!("borough_requests_total", "kind" => kind, "result" => result);
@@ -94,7 +89,7 @@ impl Traffic {
     /// everything until the next batch is answered.
     pub fn answering(&self, count: usize, now: Instant) -> usize {
         let before = self.in_flight.fetch_sub(count, Ordering::Relaxed);
-        let percent = self.admission.shed_percent(before, || now);
+        let percent = self.shedding.shed_percent(before, || now);
         if percent > 0 {
             *self.held_at.lock() = now;
             self.held_percent.store(percent, Ordering::Relaxed);
@@ -107,7 +102,7 @@ impl Traffic {
         if self.held_percent.load(Ordering::Relaxed) > 0 && self.held_at.lock().elapsed() > SHED_HOLD {
             self.held_percent.store(0, Ordering::Relaxed);
         }
-        let current = self.admission.shed_percent(self.in_flight.load(Ordering::Relaxed), Instant::now);
+        let current = self.shedding.shed_percent(self.in_flight.load(Ordering::Relaxed), Instant::now);
         current.max(self.held_percent.load(Ordering::Relaxed))
     }
 

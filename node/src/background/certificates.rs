@@ -23,7 +23,7 @@ const UNHEARD_MAX: Duration = Duration::from_secs(10);
 
 /// This task runs on a node with TLS, and never ends.
 pub(crate) async fn run(node: Arc<Node>) {
-    let mut stored = node.dir.read(FILE).ok().flatten().unwrap_or_default();
+    let mut stored = node.disk.dir.read(FILE).ok().flatten().unwrap_or_default();
     merge(&node, decode(&stored));
     let mut ticks = ticker(EVERY);
     let mut turn: usize = 0;
@@ -36,12 +36,12 @@ pub(crate) async fn run(node: Arc<Node>) {
         update(&node);
         Box::pin(exchange(&node, turn)).await;
         turn = turn.wrapping_add(1);
-        let bytes = node.certificates().lock().encode();
+        let bytes = node.membership.certificates.lock().encode();
         if bytes == stored {
             continue;
         }
         let writer = Arc::clone(&node);
-        match blocking::run(move || writer.dir.write(FILE, &bytes).map(|()| bytes)).await {
+        match blocking::run(move || writer.disk.dir.write(FILE, &bytes).map(|()| bytes)).await {
             Ok(Ok(bytes)) => {
                 stored = bytes;
                 has_warned = false;
@@ -58,22 +58,22 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// The cluster's time, if this node also knows of the latest removals, revocations and changes of keys.
 pub(crate) fn agreed_ms(node: &Node) -> Option<u64> {
-    let heard_at = node.certificates().lock().heard_at;
+    let heard_at = node.membership.certificates.lock().heard_at;
     let is_in_touch = heard_at.is_some_and(|at| at.elapsed() < UNHEARD_MAX)
         && node.is_admitted()
         && !health::is_cut_off(node);
-    node.clock().confirmed_ms().filter(|_| is_in_touch)
+    node.clock.confirmed_ms().filter(|_| is_in_touch)
 }
 
 pub(crate) fn merge(node: &Node, known: wire::KnownCertificates) {
     let (map, agreed_ms) = (node.map.get(), agreed_ms(node));
-    node.certificates().lock().merge(known, &map, agreed_ms);
+    node.membership.certificates.lock().merge(known, &map, agreed_ms);
 }
 
 /// Takes `renewal` if a CA of this node has signed it for a known certificate.
 pub(crate) fn offer(node: &Node, renewal: &Certificate) {
-    if let Some(tls) = &node.tls {
-        node.certificates().lock().offer(renewal, tls.current().cas());
+    if let Some(tls) = &node.membership.tls {
+        node.membership.certificates.lock().offer(renewal, tls.current().cas());
     }
 }
 
@@ -82,9 +82,9 @@ fn update(node: &Node) {
     let agreed_ms = agreed_ms(node);
     let now_ms = clock::now_ms();
     // Until it is admitted, this process may be a copy (I11).
-    let loaded = node.tls.as_ref().filter(|_| node.is_admitted()).map(|tls| tls.current());
+    let loaded = node.membership.tls.as_ref().filter(|_| node.is_admitted()).map(|tls| tls.current());
     let takes_renewals = recorder::exposure().takes_renewals;
-    let mut register = node.certificates().lock();
+    let mut register = node.membership.certificates.lock();
     if let Some(own) = loaded.as_ref().and_then(|loaded| loaded.certificate()) {
         register.note_own(node.node_id(), own, takes_renewals);
     }
@@ -102,7 +102,7 @@ fn update(node: &Node) {
 async fn exchange(node: &Node, turn: usize) {
     if let Some(peer) = peer(node, turn) {
         let Ok(mut client) = node.peers.certificates_client(peer) else { return };
-        let own = node.certificates().lock().to_wire();
+        let own = node.membership.certificates.lock().to_wire();
         match timeout(EXCHANGE_MAX, client.exchange(own)).await {
             Ok(Ok(theirs)) => merge(node, theirs.into_inner()),
             // A node before release 0.6 has nothing to tell.
@@ -110,7 +110,7 @@ async fn exchange(node: &Node, turn: usize) {
             Ok(Err(_)) | Err(_) => return,
         }
     }
-    node.certificates().lock().heard_at = Some(Instant::now());
+    node.membership.certificates.lock().heard_at = Some(Instant::now());
 }
 
 /// Each node starts with the member after itself, so that they do not all call the same one.

@@ -65,7 +65,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let Some(assignment) = current_assignment(&node) else {
             pause = None;
-            *node.reports().conversion.lock() = None;
+            *node.reports.conversion.lock() = None;
             continue;
         };
         pause.take_if(|pause| pause.assignment != assignment || pause.until <= Instant::now());
@@ -80,7 +80,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
             Ok(NodeConversion::Finished) => {
                 report(&node, assignment, wire::ConversionReport { done: true, ..Default::default() });
-                node.reports().send_now.notify_one();
+                node.reports.send_now.notify_one();
             }
             Err(reason) => {
                 pause =
@@ -93,13 +93,13 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Sets what the node's next reports to the meta leader say about the conversion.
 fn report(node: &Node, assignment: Assignment, progress: wire::ConversionReport) {
-    *node.reports().conversion.lock() =
+    *node.reports.conversion.lock() =
         Some(wire::ConversionReport { operation: assignment.operation, ..progress });
 }
 
 /// Reports why the conversion waits, and logs the reason unless the last report had the same.
 fn report_waiting(node: &Node, assignment: Assignment, reason: String) {
-    let is_new = node.reports().conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
+    let is_new = node.reports.conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
     if is_new {
         tracing::warn!(%reason, "the conversion to another engine waits");
     }
@@ -123,7 +123,7 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
     set_target(node, Arc::clone(&engines), target).await?;
     node.share_engine_cache(&node.map.get());
     unconverted
-        .retain(|group| group.state.damage.get().is_none() && !node.registry.is_damaged(group.replica));
+        .retain(|group| group.state.damage.get().is_none() && !node.disk.registry.is_damaged(group.replica));
     // The smallest goes first, because each replica that leaves sled frees disk space for a larger one.
     if let Some(smallest) = unconverted.into_iter().min_by_key(|group| replica_bytes(node, group)) {
         convert_replica(node, assignment, engines, smallest).await?;
@@ -132,7 +132,7 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
     // Spaces may be left that no healthy replica runs on. An arriving snapshot, for example, can be converted only
     // once it has become its replica's space.
     match engines.spaces_outside(target).first() {
-        Some(space) if node.registry.is_damaged(space.replica) => {
+        Some(space) if node.disk.registry.is_damaged(space.replica) => {
             Err(format!("replica {} is damaged, and must be replaced first", space.replica))
         }
         Some(space) => Err(format!("replica {} is being opened, replaced or removed", space.replica)),
@@ -141,7 +141,7 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
 }
 
 async fn set_target(node: &Node, engines: Arc<ConvertibleEngine>, target: EngineKind) -> Result<(), String> {
-    let keeper = Arc::clone(node.dir.keeper());
+    let keeper = Arc::clone(node.disk.dir.keeper());
     let result = blocking(move || engines.set_target(target, &keeper)).await?;
     result.map_err(|error| error.to_string())
 }
@@ -153,10 +153,10 @@ fn replica_bytes(node: &Node, group: &Group) -> u64 {
 
 /// Fails unless replicas of these sizes can be converted without filling the disk.
 fn check_disk_space(node: &Node, target: EngineKind, sizes: impl Iterator<Item = u64>) -> Result<(), String> {
-    if node.disk_full.load(Ordering::Relaxed) {
+    if node.disk.full.load(Ordering::Relaxed) {
         return Err("its disk is full, or has lost files".to_owned());
     }
-    let free = crate::disk::free_bytes(node.dir.path()).map_err(|error| error.to_string())?;
+    let free = crate::disk::free_bytes(node.disk.dir.path()).map_err(|error| error.to_string())?;
     shortage(target.to_wire(), sizes, free, reserve_on_sled(node)).map_or(Ok(()), Err)
 }
 
@@ -190,7 +190,7 @@ async fn convert_replica(
             // The sizes were estimates and other files grow too, so the copy could still fill the disk.
             Ok(()) => check_disk_space(node, assignment.target, std::iter::empty()),
         };
-        node.pacer().idle_after_chore(started).await;
+        node.admission.pacer.idle_after_chore(started).await;
     }
     if conversion.is_committed() {
         let engine = assignment.target.name();

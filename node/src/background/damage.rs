@@ -23,7 +23,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let mut may_have_moved_files = true;
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         set_aside_damaged(&node).await;
-        let damaged = node.registry.damaged();
+        let damaged = node.disk.registry.damaged();
         paused_until.retain(|_, until| Instant::now() < *until);
         for (replica, record) in damaged.iter().filter(|(replica, _)| node.groups.is_set_aside(*replica)) {
             if !paused_until.contains_key(replica) && tend(&node, *replica, record).await {
@@ -38,7 +38,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 async fn set_aside_damaged(node: &Node) {
-    for (space, error) in node.engine.damaged() {
+    for (space, error) in node.disk.engine.damaged() {
         let group = node.groups.replica(space.replica);
         if let Some(group) = group.filter(|group| group.state.space().number == space.generation) {
             group.state.damage.set(&error);
@@ -49,7 +49,7 @@ async fn set_aside_damaged(node: &Node) {
         if let Some(error) = group.state.log().damage() {
             group.state.damage.set(&error);
         }
-        if !node.registry.is_damaged(group.replica) {
+        if !node.disk.registry.is_damaged(group.replica) {
             let Some(damage) = group.state.damage.get() else { continue };
             node.record_damage(group.replica, damage);
         }
@@ -90,7 +90,7 @@ async fn tend(node: &Node, replica: ReplicaId, record: &Damaged) -> bool {
 
 /// Deletes logs and engines that were moved aside whole.
 async fn remove_moved_files(node: &Node) {
-    let dir = node.dir.path().to_owned();
+    let dir = node.disk.dir.path().to_owned();
     let removing = move || remove_moved_aside(&dir);
     if let Ok(Err(error)) = crate::blocking::run(removing).await {
         tracing::warn!(%error, "failed to delete damaged files");
@@ -111,10 +111,10 @@ mod tests {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let node = &alone.node;
         alone.write(1, vec![put("id", r#"{"v":"MARKED"}"#)]).await;
-        let path = node.dir.path().join("log/0000000000000001.seg");
+        let path = node.disk.dir.path().join("log/0000000000000001.seg");
         let at = std::fs::read(&path).unwrap().windows(6).position(|bytes| bytes == b"MARKED").unwrap();
         std::fs::File::options().write(true).open(&path).unwrap().write_all_at(b"X", at as u64).unwrap();
-        let busy = node.wal.group(ReplicaId(9)).unwrap();
+        let busy = node.disk.wal.group(ReplicaId(9)).unwrap();
         for index in 1..=100 {
             let (sender, purged) = tokio::sync::oneshot::channel();
             busy.append(vec![Record { index, term: 1, payload: vec![1; 100_000].into() }], Box::new(drop));
@@ -123,7 +123,7 @@ mod tests {
         }
         assert!(!path.exists(), "the segment was not cleaned");
         set_aside_damaged(node).await;
-        assert!(node.registry.is_damaged(ReplicaId(1)));
+        assert!(node.disk.registry.is_damaged(ReplicaId(1)));
         alone.end().await;
     }
 }

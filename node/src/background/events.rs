@@ -40,10 +40,10 @@ pub(crate) async fn run(node: Arc<Node>) {
 async fn exchange(node: &Node) -> Option<()> {
     let leader = node.meta()?.leader_node().filter(|&leader| leader != node.node_id())?;
     let mut client = node.peers.events_client(leader).ok()?;
-    let digest = node.observed.lock().events.digest();
+    let digest = node.control.observed.lock().events.digest();
     let theirs = client.exchange(wire::EventLog { digest, json: String::new() }).await.ok()?.into_inner();
     let ours = {
-        let mut observed = node.observed.lock();
+        let mut observed = node.control.observed.lock();
         observed.events.merge(&theirs);
         observed.events.to_wire(Some(theirs.digest))
     };

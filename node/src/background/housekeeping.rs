@@ -42,24 +42,25 @@ pub async fn run(node: Arc<Node>) -> Result<(), String> {
         let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
         sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
-        node.pacer().learn();
-        node.disk_trend
+        node.admission.pacer.learn();
+        node.disk
+            .trend
             .lock()
-            .note(tokio::time::Instant::now(), node.disk_free_bytes.load(Ordering::Relaxed));
+            .note(tokio::time::Instant::now(), node.disk.free_bytes.load(Ordering::Relaxed));
     }
 }
 
 /// The shards that this node leads and that have the disk space for a sweep.
 async fn to_sweep(node: &Node) -> Vec<Shard> {
-    let reserve = node.reserve();
-    let level = |shard: &Shard| node.disk_level_of(shard.group.group);
+    let reserve = &node.disk.reserve;
+    let level = |shard: &Shard| node.disk.level_of(shard.group.group);
     let full: Vec<_> =
         node.shards.load().values().filter(|it| level(it) != DiskLevel::Free).cloned().collect();
     let unswept = Arc::new(unswept(full, node.map.get()).await);
     reserve.unswept.store(Arc::clone(&unswept));
     // Removing a collection takes space until the files are rewritten, so full disks do one shard at a time.
     let mut turn = !reserve.shrinking.load(Ordering::Relaxed)
-        && reserve.removes_collections(node.disk_free_bytes.load(Ordering::Relaxed));
+        && reserve.removes_collections(node.disk.free_bytes.load(Ordering::Relaxed));
     let mut led = node.led_shards();
     led.sort_by_key(|shard| shard.group.group);
     led.retain(|shard| match level(shard) {
@@ -84,7 +85,7 @@ pub async fn watch_engine(node: Arc<Node>) -> Result<(), String> {
             () = node.stop.cancelled() => return Ok(()),
         }
         // What can be read is served on a full disk, whatever else has failed there.
-        if node.disk_full.load(Ordering::Relaxed) {
+        if node.disk.full.load(Ordering::Relaxed) {
             continue;
         }
         let groups = Arc::clone(&node.groups);
@@ -100,11 +101,11 @@ pub async fn reclaim(node: Arc<Node>) {
     let rounds = async {
         loop {
             ticks.tick().await;
-            if node.dir.keeper().lacks_files() {
+            if node.disk.dir.keeper().lacks_files() {
                 continue;
             }
-            let (groups, engine) = (Arc::clone(&node.groups), Arc::clone(&node.engine));
-            let (full, keep_free) = (node.disk_full.load(Ordering::Relaxed), node.reserve().bytes());
+            let (groups, engine) = (Arc::clone(&node.groups), Arc::clone(&node.disk.engine));
+            let (full, keep_free) = (node.disk.full.load(Ordering::Relaxed), node.disk.reserve.bytes());
             let upkeep = move || {
                 if let Err(error) = groups.reclaim() {
                     tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
@@ -137,12 +138,12 @@ pub async fn compact(node: Arc<Node>) {
                 // More often than the other checks, so that fast writers take little of the reserve.
                 check_disk(&node);
                 // A flush into a deleted file must not allow a purge (I2).
-                if node.dir.keeper().lacks_files() {
+                if node.disk.dir.keeper().lacks_files() {
                     return;
                 }
                 let has_room = || {
                     check_disk(&node);
-                    node.disk_level() < DiskLevel::Low
+                    node.disk.level() < DiskLevel::Low
                 };
                 node.groups.compact_where_due(has_room).await;
                 node.groups.discard_useless_snapshots().await;
@@ -161,20 +162,20 @@ pub(super) fn stored_bytes(shard: &Shard) -> u64 {
 /// The disk's reserve while the node uses sled, as it does throughout a conversion in either direction.
 pub(super) fn reserve_on_sled(node: &Node) -> u64 {
     let largest = node.shards.load().values().map(stored_bytes).max().unwrap_or(0);
-    node.reserve().with_room_for(largest, crate::disk::volume_bytes(node.dir.path()).unwrap_or(0))
+    node.disk.reserve.with_room_for(largest, crate::disk::volume_bytes(node.disk.dir.path()).unwrap_or(0))
 }
 
 pub(crate) fn check_disk(node: &Node) {
     // Writes would depend on the lost files. As on a full disk, other nodes take over and reads continue.
-    let lacks_files = node.dir.keeper().lacks_files();
+    let lacks_files = node.disk.dir.keeper().lacks_files();
     if lacks_files {
-        node.disk_full.store(true, Ordering::Relaxed);
+        node.disk.full.store(true, Ordering::Relaxed);
     }
-    let Ok(free) = crate::disk::free_bytes(node.dir.path()) else { return };
-    node.disk_free_bytes.store(free, Ordering::Relaxed);
-    let reserve = node.reserve();
+    let Ok(free) = crate::disk::free_bytes(node.disk.dir.path()) else { return };
+    node.disk.free_bytes.store(free, Ordering::Relaxed);
+    let reserve = &node.disk.reserve;
     // Once writes have resumed, the copy that the room was kept for must not stop them again.
-    let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk_full.load(Ordering::Relaxed);
+    let in_use = reserve.shrinking.load(Ordering::Relaxed) && !node.disk.full.load(Ordering::Relaxed);
     reserve.keep(if node.engine_kind() == EngineKind::Sled && !in_use { reserve_on_sled(node) } else { 0 });
     reserve.free.store(free, Ordering::Relaxed);
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
@@ -182,7 +183,7 @@ pub(crate) fn check_disk(node: &Node) {
     if full {
         blame_copies(node, reserve.bytes().saturating_sub(free));
     }
-    if !lacks_files && node.disk_full.swap(full, Ordering::Relaxed) != full {
+    if !lacks_files && node.disk.full.swap(full, Ordering::Relaxed) != full {
         if full {
             tracing::error!(free, "disk is full: writes are refused; reads and deletions are served");
         } else {
@@ -240,7 +241,7 @@ mod tests {
         for id in 0..150 {
             alone.write(1, vec![put(&id.to_string(), &body)]).await;
         }
-        let reserve = alone.node.reserve();
+        let reserve = &alone.node.disk.reserve;
         let mib = [false, true].map(|shrinking| {
             reserve.shrinking.store(shrinking, Ordering::Relaxed);
             check_disk(&alone.node);

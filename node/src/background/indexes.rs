@@ -81,7 +81,7 @@ async fn define(node: &Arc<Node>) {
         let built = join_all(builds).await;
         let rounds: Vec<_> = leaders.iter().map(backfill::sync_rounds).collect();
         if join_all(rounds).await.into_iter().chain(built).any(logged) {
-            node.reports().send_now.notify_one();
+            node.reports.send_now.notify_one();
         }
         // A new leadership or a first count does not change the map.
         let _ = tokio::time::timeout(POLL, maps.changed()).await;
@@ -138,7 +138,7 @@ async fn start_together(node: &Arc<Node>) {
             continue;
         }
         for together in collections.chunks(COLLECTIONS_AT_ONCE) {
-            if node.pacer().allowance().has_requests {
+            if node.admission.pacer.allowance().has_requests {
                 return;
             }
             let starts: Vec<_> = together.iter().map(|builds| start(builds)).collect();
@@ -169,7 +169,7 @@ fn step_size(info: &wire::IndexInfo) -> StepSize {
 
 /// Returns whether there was a step to take.
 async fn take_turn(node: &Node, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
-    let (pacer, started) = (node.pacer(), Instant::now());
+    let (pacer, started) = (&node.admission.pacer, Instant::now());
     let allowance = pacer.allowance();
     let (mut documents, mut count) = (size.within(allowance.step()), 1);
     if !(allowance.has_requests || index.info.has_claims()) {
@@ -196,7 +196,7 @@ async fn measure(node: &Arc<Node>) -> bool {
     {
         let (started, mut step) = (Instant::now(), wire::Command { measure: true, ..Default::default() });
         worked |= logged(leader.propose(&mut step, background_deadline()).await.map(|_| true));
-        node.pacer().idle_after(started).await;
+        node.admission.pacer.idle_after(started).await;
     }
     worked
 }
@@ -246,7 +246,7 @@ async fn search_shard(node: &Node, leader: &Leader, index: &Arc<Index>) -> Resul
     while !search.is_done {
         let (index, now_ms, started) = (Arc::clone(index), leader.now_ms(), Instant::now());
         search = scan(leader, move |storage| search.step(&storage.space, &index.info, now_ms)).await?;
-        node.pacer().idle_after(started).await;
+        node.admission.pacer.idle_after(started).await;
     }
     leader.machine().hidden_keys.lock().insert(index.info.id, search.found);
     Ok(())
@@ -328,7 +328,7 @@ mod tests {
         let define = proposal(&wire::Command { index_task, ..Default::default() });
         let (defined_at, _) = alone.shard.group.propose(define).await.unwrap();
         if suffering {
-            make_writes_suffer(alone.node.pacer()).await;
+            make_writes_suffer(&alone.node.admission.pacer).await;
         }
         let (started, mut applied) = (Instant::now(), alone.shard.group.state.applied_index());
         let built_at = tokio::select! {

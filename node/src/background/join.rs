@@ -39,13 +39,13 @@ pub async fn join(node: &Arc<Node>) -> Result<(), String> {
 
 /// [`join`] with a typed error.
 pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
-    let Some(advertised) = node.advertised.get() else { return Ok(()) };
+    let Some(advertised) = node.membership.advertised.get() else { return Ok(()) };
     let (started, mut logged) = (Instant::now(), false);
-    if let Some(identity) = node.identity.get().filter(|_| fencing::is_enabled()) {
+    if let Some(identity) = node.membership.identity.get().filter(|_| fencing::is_enabled()) {
         Box::pin(check_log(node, identity)).await;
     }
     loop {
-        if node.identity.get().is_some() {
+        if node.membership.identity.get().is_some() {
             let change = wire::catalog_command::Change::Join(node.join_request(advertised));
             let command = wire::CatalogCommand { change: Some(change) };
             match meta_leader::propose(node, command, Instant::now() + CALL_MAX).await {
@@ -63,7 +63,7 @@ pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
         }
         tokio::time::sleep(RETRY).await;
     }
-    seeds::store(&node.dir, &node.config.join);
+    seeds::store(&node.disk.dir, &node.config.join);
     Ok(())
 }
 
@@ -82,9 +82,9 @@ async fn check_log(node: &Node, identity: &Identity) {
         let is_last_round = last_round_at.is_some_and(|at| Instant::now() >= at);
         let answers = probe::ask_all(&node.peers, node.peer_addresses(), &identity.probe()).await;
         let map = node.map.get();
-        let survey = Survey::new(identity, &node.lineage, &map, &answers);
+        let survey = Survey::new(identity, &node.membership.lineage, &map, &answers);
         survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
-        if node.lost_writes.is_cancelled() {
+        if node.membership.lost_writes.is_cancelled() {
             // The supervisor ends the node.
             return std::future::pending().await;
         }
@@ -122,7 +122,9 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
         };
         match tokio::time::timeout(CALL_MAX, client.join(node.join_request(advertised))).await {
             Ok(Ok(reply)) => return Ok(Some(reply.into_inner())),
-            Ok(Err(status)) if node.identity.get().is_none() && Cause::CallerRevoked.explains(&status) => {
+            Ok(Err(status))
+                if node.membership.identity.get().is_none() && Cause::CallerRevoked.explains(&status) =>
+            {
                 return Err(Refusal::Tls(format!(
                     "cannot join: {}; make a new invitation with `borough invite`, or issue a new certificate if you \
                      run `borough node`",
@@ -137,11 +139,11 @@ async fn ask_seeds(node: &Node, advertised: &Advertised) -> Result<Option<wire::
             }
             Ok(Err(status)) => {
                 tracing::debug!(%seed, reason = status.message(), "cannot join through this seed yet");
-                node.reports().not_admitted.lock().insert(seed.clone(), status.message().to_owned());
+                node.membership.not_admitted.lock().insert(seed.clone(), status.message().to_owned());
             }
             Err(_) => {
                 tracing::debug!(%seed, "the seed timed out");
-                node.reports().not_admitted.lock().remove(seed.as_str());
+                node.membership.not_admitted.lock().remove(seed.as_str());
             }
         }
     }
@@ -152,8 +154,8 @@ async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> 
     let engine = reply.engine();
     let identity = Identity { cluster_id: reply.cluster_id, node: NodeId(reply.node) };
     {
-        let _not_while_initialising = node.initialising.lock().await;
-        match node.identity.get() {
+        let _not_while_initialising = node.control.initialising.lock().await;
+        match node.membership.identity.get() {
             Some(kept) if *kept == identity => {}
             Some(kept) => {
                 return Err(format!(
@@ -165,10 +167,10 @@ async fn joined(node: &Arc<Node>, reply: wire::JoinReply) -> Result<(), String> 
             }
             None => {
                 node.adopt_engine(engine).map_err(|error| error.to_string())?;
-                node.dir.keep_identity(&identity).map_err(|error| error.to_string())?;
+                node.disk.dir.keep_identity(&identity).map_err(|error| error.to_string())?;
                 tracing::info!(node = %identity.node, cluster = %identity.cluster_id, "joined the cluster");
                 // Only here and in init, both under the same lock.
-                let _ = node.identity.set(identity);
+                let _ = node.membership.identity.set(identity);
             }
         }
     }

@@ -34,10 +34,10 @@ async fn repeat(node: &Arc<Node>, restore: fn(&Node) -> bool) {
 }
 
 fn restore_log_and_small_files(node: &Node) -> bool {
-    node.wal.restore_files();
-    node.dir.keeper().restore_small_files()
+    node.disk.wal.restore_files();
+    node.disk.dir.keeper().restore_small_files()
 }
 
 fn restore_engine(node: &Node) -> bool {
-    node.engine.restore_files(node.dir.keeper())
+    node.disk.engine.restore_files(node.disk.dir.keeper())
 }

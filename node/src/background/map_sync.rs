@@ -27,10 +27,10 @@ pub async fn apply(node: Arc<Node>) {
     let mut maps = node.map.watch();
     let mut failed = false;
     // What is kept already need not be written again, which a full disk would not allow.
-    let mut kept = map::load(&node.dir).map_or(0, |map| map.epoch());
+    let mut kept = map::load(&node.disk.dir).map_or(0, |map| map.epoch());
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        if map.epoch() > 0 && node.identity.get().is_some() {
+        if map.epoch() > 0 && node.membership.identity.get().is_some() {
             // First kept, then acted on: after a restart the node must not know an older map than its replicas do.
             let result = match store_if_changed(&node, &map, &mut kept) {
                 Ok(()) => node.reconcile(&map).await,
@@ -38,13 +38,13 @@ pub async fn apply(node: Arc<Node>) {
             };
             failed = result.is_err();
             match result {
-                Ok(()) => node.ready.store(true, Ordering::Relaxed),
+                Ok(()) => node.membership.ready.store(true, Ordering::Relaxed),
                 Err(error) => tracing::error!(%error, "failed to apply the cluster map; retrying"),
             }
         }
         tokio::select! {
             changed = maps.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY), if failed || (map.epoch() > 0 && node.identity.get().is_none()) => {}
+            () = tokio::time::sleep(RETRY), if failed || (map.epoch() > 0 && node.membership.identity.get().is_none()) => {}
             () = node.stop.cancelled() => return,
         }
     }
@@ -52,7 +52,7 @@ pub async fn apply(node: Arc<Node>) {
 
 fn store_if_changed(node: &Node, map: &ClusterMap, kept: &mut u64) -> Result<(), DataDirError> {
     if map.epoch() != *kept {
-        map::store(&node.dir, map)?;
+        map::store(&node.disk.dir, map)?;
         *kept = map.epoch();
     }
     Ok(())
@@ -69,7 +69,7 @@ pub async fn removed(node: &Node) {
         std::future::pending().await
     }
     let deadline = Instant::now() + CALL_MAX;
-    while Instant::now() < deadline && !map::load(&node.dir).is_some_and(|map| gone(&Arc::new(map))) {
+    while Instant::now() < deadline && !map::load(&node.disk.dir).is_some_and(|map| gone(&Arc::new(map))) {
         tokio::time::sleep(RETRY).await;
     }
 }
@@ -80,16 +80,16 @@ pub async fn removed(node: &Node) {
 /// such nodes could follow each other and never see a change. A node therefore stays with its source only while the
 /// meta leader confirms the map, and prefers any node that is known to have a newer one.
 pub async fn watch(node: Arc<Node>) {
-    let mut told = node.newer_map.subscribe();
+    let mut told = node.membership.newer_map.subscribe();
     loop {
         tokio::select! {
             () = node.stop.cancelled() => return,
             () = tokio::time::sleep(RETRY) => {}
         }
-        if node.identity.get().is_none() {
+        if node.membership.identity.get().is_none() {
             continue;
         }
-        let newer = node.newer_map.send_replace(None);
+        let newer = node.membership.newer_map.send_replace(None);
         // The meta group's members know first; any other node will do.
         let mut members = other_members(&node);
         members.shuffle(&mut rand::rng());
@@ -97,7 +97,7 @@ pub async fn watch(node: Arc<Node>) {
         let addresses = members.filter_map(|member| node.peers.address(member).ok());
         let addresses = addresses.chain(node.config.join.iter().cloned());
         // The seeds may name this node too.
-        let own = node.advertised.get().map(|own| own.addr.clone());
+        let own = node.membership.advertised.get().map(|own| own.addr.clone());
         for address in addresses.filter(|address| Some(address) != own.as_ref()).collect::<Vec<_>>() {
             // Every report repeats the name. On a slow link, starting again each time would never fetch a map.
             let is_another = |named: &Option<NodeId>| {
@@ -125,7 +125,8 @@ fn other_members(node: &Node) -> Vec<NodeId> {
 async fn time_to_leave(node: &Node, address: &str) {
     loop {
         tokio::time::sleep(FOLLOW_MAX).await;
-        let is_confirmed = node.reports().map_confirmed.lock().is_some_and(|at| at.elapsed() < CONFIRMED_FOR);
+        let is_confirmed =
+            node.membership.map_confirmed.lock().is_some_and(|at| at.elapsed() < CONFIRMED_FOR);
         let members = other_members(node);
         let is_source = |&member: &NodeId| node.peers.address(member).is_ok_and(|own| own == address);
         if !(is_confirmed && (members.is_empty() || members.iter().any(is_source))) {
@@ -136,13 +137,14 @@ async fn time_to_leave(node: &Node, address: &str) {
 
 async fn follow(node: &Arc<Node>, address: &str) {
     let Ok(mut client) = node.peers.cluster_client(address) else { return };
-    let Some(identity) = node.identity.get() else { return };
+    let Some(identity) = node.membership.identity.get() else { return };
     let request = wire::WatchRequest {
         epoch: node.map.get().epoch(),
         cluster_id: identity.cluster_id.clone(),
         format: borough_proto::format::CURRENT,
     };
-    let request = node.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
+    let request =
+        node.membership.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
     let Ok(Ok(updates)) = tokio::time::timeout(CALL_MAX, client.watch(request)).await else { return };
     let (sender, mut updates, _) = updates.into_parts();
     // What the sender of this stream holds; the node's own map may be newer from elsewhere.
@@ -182,7 +184,7 @@ mod tests {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let node = &alone.node;
         node.open(GroupId::META, ReplicaId(2), Some(NodeId(1)), 1).await.unwrap();
-        node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+        node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
         while !node.meta().unwrap().view().is_leader {
             sleep(Duration::from_millis(10)).await;
         }

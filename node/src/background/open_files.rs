@@ -20,7 +20,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         // Before Linux 6.2, counting takes time for each file.
         let pause = COUNT_EVERY * u32::try_from(1 + files.open / 10_000).unwrap_or(u32::MAX);
         let is_near = files.open.saturating_mul(100) > files.limit.saturating_mul(USED_PERCENT_MAX);
-        *node.reports().open_files.lock() = is_near.then_some(files);
+        *node.reports.open_files.lock() = is_near.then_some(files);
         if node.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
             return;
         }

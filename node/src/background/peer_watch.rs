@@ -26,7 +26,10 @@ pub async fn run(node: Arc<Node>) -> Refusal {
     let mut silent_since = BTreeMap::new();
     loop {
         tokio::time::sleep(if admitted { CHECK_EVERY } else { SEARCH_EVERY }).await;
-        let (Some(identity), Some(own)) = (node.identity.get(), node.advertised.get()) else { continue };
+        let (Some(identity), Some(own)) = (node.membership.identity.get(), node.membership.advertised.get())
+        else {
+            continue;
+        };
         admitted |= node.is_admitted();
         let map = node.map.get();
         if admitted && is_replaced(&node, &map, &own.addr) {
@@ -41,20 +44,21 @@ pub async fn run(node: Arc<Node>) -> Refusal {
             node.peer_addresses()
         } else {
             let known = probe::start_addresses(&map, identity.node, &seeds);
-            known.into_iter().chain(node.addresses.hints()).chain(hints).collect()
+            known.into_iter().chain(node.membership.addresses.hints()).chain(hints).collect()
         };
         // Peers replicate to an address that is claimed, so they are first asked what this node has acknowledged.
         let addr = if admitted || was_answered { own.addr.clone() } else { String::new() };
         let probe = wire::Probe { addr, ..identity.probe() };
         let answers = probe::ask_all(&node.peers, addresses, &probe).await;
-        let survey = Survey::new(identity, &node.lineage, &map, &answers);
+        let survey = Survey::new(identity, &node.membership.lineage, &map, &answers);
         if survey.is_lost || map.is_lost(identity.node) {
-            node.reports().given_up.cancel();
+            node.membership.given_up.cancel();
         }
         let refusal = if admitted || node.is_admitted() {
             survey.refusal_once_admitted()
         } else {
-            let suspect = fencing::seeds::may_be_second_cluster(&node.config, &node.dir, &map, identity.node);
+            let suspect =
+                fencing::seeds::may_be_second_cluster(&node.config, &node.disk.dir, &map, identity.node);
             // A newer map also records the peers that have moved together with this node, and were admitted first.
             let second_cluster =
                 survey.refusal_to_move(&stored, &answers, &node.config.join).filter(|_| suspect);
@@ -65,9 +69,9 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         }
         survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
         was_answered |= !survey.found.is_empty();
-        node.addresses.forget_silent(&survey.found);
+        node.membership.addresses.forget_silent(&survey.found);
         if searching {
-            survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&map, peer, addr));
+            survey.found.iter().for_each(|(&peer, addr)| node.membership.addresses.found(&map, peer, addr));
         }
         note_unreachable(&node, &map, &survey, &mut silent_since);
         hints = survey.hints;
@@ -77,7 +81,7 @@ pub async fn run(node: Arc<Node>) -> Refusal {
 /// Whether `map` records another process as this node.
 fn is_replaced(node: &Node, map: &ClusterMap, addr: &str) -> bool {
     match Run::recorded(map, node.node_id()) {
-        Some(run) => !node.lineage.descends_from(Some(run)),
+        Some(run) => !node.membership.lineage.descends_from(Some(run)),
         None => map.node(node.node_id()).is_some_and(|record| record.addr != addr),
     }
 }
@@ -100,7 +104,7 @@ fn note_unreachable(
     let overdue = silent_since.iter().filter(|(_, since)| since.elapsed() >= node.config.raft.suspect_after);
     let now: BTreeMap<NodeId, String> =
         overdue.filter_map(|(&peer, _)| Some((peer, map.node(peer)?.addr.clone()))).collect();
-    let before = std::mem::replace(&mut *node.unreachable.lock(), now.clone());
+    let before = std::mem::replace(&mut *node.membership.unreachable.lock(), now.clone());
     for (peer, addr) in now.iter().filter(|(peer, _)| !before.contains_key(peer)) {
         match survey.foreign.get(addr) {
             Some(cluster) => tracing::warn!(

@@ -90,7 +90,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
             let Some(purging) = &map.wire().purging else {
-                *node.reports().purge.lock() = None;
+                *node.reports.purge.lock() = None;
                 let _ = maps.changed().await;
                 continue;
             };
@@ -147,9 +147,9 @@ impl StageWork {
     }
 
     fn send_report_if_changed(&self, node: &Node) {
-        let previous = node.reports().purge.lock().replace(self.report.clone());
+        let previous = node.reports.purge.lock().replace(self.report.clone());
         if previous.as_ref() != Some(&self.report) {
-            node.reports().send_now.notify_one();
+            node.reports.send_now.notify_one();
         }
     }
 

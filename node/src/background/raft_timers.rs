@@ -38,8 +38,8 @@ pub async fn heartbeat_and_elect(node: Arc<Node>) {
                 }
             }
             _ = checks.tick() => {
-                if !node.leaving.load(Ordering::Relaxed) {
-                    let disk_full = node.disk_full.load(Ordering::Relaxed);
+                if !node.membership.leaving.load(Ordering::Relaxed) {
+                    let disk_full = node.disk.full.load(Ordering::Relaxed);
                     admitted = admitted
                         || node.is_admitted()
                         || (started.elapsed() >= ADMISSION_WAIT && !node.has_moved());

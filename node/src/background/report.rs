@@ -45,23 +45,23 @@ pub async fn run(node: Arc<Node>) {
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = node.reports().send_now.notified() => {}
+            () = node.reports.send_now.notified() => {}
             () = node.stop.cancelled() => return,
         }
-        if !node.ready.load(Ordering::Relaxed) {
+        if !node.membership.ready.load(Ordering::Relaxed) {
             // Placement waits for a node's first report, so that one should not be a full period late.
             ticks.reset_after(REPORT_EVERY / 5);
         }
-        if node.identity.get().is_none() {
+        if node.membership.identity.get().is_none() {
             continue;
         }
-        let has_caught_up = node.has_caught_up().load(Ordering::Relaxed);
+        let has_caught_up = node.membership.has_caught_up.load(Ordering::Relaxed);
         let mut report = make_report(&node, &mut counted);
         if node.map.get().wire().started_small() {
             meter.add_to(&node, &mut report);
         }
         send_report(&node, report, &mut heard).await;
-        node.reports().told_caught_up.store(has_caught_up, Ordering::Relaxed);
+        node.reports.told_caught_up.store(has_caught_up, Ordering::Relaxed);
     }
 }
 
@@ -89,23 +89,25 @@ async fn send_report(node: &Arc<Node>, report: wire::NodeReport, heard: &mut Hea
     let members = |_| candidates(node.map.get().meta(), hint);
     let sending = call_leader(Instant::now(), members, |target| send_to(node, target, report.clone()));
     let Ok((leader, reply)) = Box::pin(sending).await else { return };
-    node.meta_term.fetch_max(reply.term, Ordering::SeqCst);
+    node.membership.meta_term.fetch_max(reply.term, Ordering::SeqCst);
     let full = reply.full_groups.iter().filter_map(|(&group, &level)| {
         Some((borough_proto::GroupId(group), wire::DiskLevel::try_from(level).ok()?))
     });
-    node.reserve().hear(full.collect());
+    node.disk.reserve.hear(full.collect());
     if leader != node.node_id() {
-        node.observed.lock().hear_of(reply.term, leader, &reply.silences);
+        node.control.observed.lock().hear_of(reply.term, leader, &reply.silences);
     }
     if reply.remote_sizes.is_some() || quotas::limited(&node.map.get()).is_empty() {
-        node.reports().remote_sizes.store(reply.remote_sizes.map(Arc::new));
+        node.reports.remote_sizes.store(reply.remote_sizes.map(Arc::new));
     }
-    if node.map.get().epoch() >= reply.map_epoch && reply.term >= node.meta_term.load(Ordering::SeqCst) {
-        *node.reports().map_confirmed.lock() = Some(Instant::now());
+    if node.map.get().epoch() >= reply.map_epoch
+        && reply.term >= node.membership.meta_term.load(Ordering::SeqCst)
+    {
+        *node.membership.map_confirmed.lock() = Some(Instant::now());
     }
     // The map that the leader had at the last report should have arrived by now.
     if node.map.get().epoch() < heard.map_epoch {
-        node.newer_map.send_replace(Some(leader));
+        node.membership.newer_map.send_replace(Some(leader));
     }
     *heard = Heard { leader: Some(leader), map_epoch: reply.map_epoch };
 }
@@ -132,7 +134,7 @@ async fn send_to(
 
 fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     // A node that has just restored its files must not report a full disk.
-    if node.disk_full.load(Ordering::Relaxed) {
+    if node.disk.full.load(Ordering::Relaxed) {
         check_disk(node);
     }
     let now = Instant::now();
@@ -215,14 +217,14 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         .filter(|replica| replica.node == node.node_id().get())
         .filter(|replica| node.has_lost(ReplicaId(replica.id)))
         .map(|replica| replica.id);
-    let damaged = node.registry.damaged().into_iter().map(|(replica, record)| wire::DamagedReplica {
+    let damaged = node.disk.registry.damaged().into_iter().map(|(replica, record)| wire::DamagedReplica {
         replica: replica.get(),
         detail: record.detail,
         voting: node.groups.voter(replica).is_some(),
     });
-    let unreachable = node.unreachable.lock().keys().map(|peer| peer.get()).collect();
+    let unreachable = node.membership.unreachable.lock().keys().map(|peer| peer.get()).collect();
     let voters_behind: Vec<u64> = readiness::voters_behind(node).into_iter().map(ReplicaId::get).collect();
-    let catching_up = !voters_behind.is_empty() || !node.has_caught_up().load(Ordering::Relaxed);
+    let catching_up = !voters_behind.is_empty() || !node.membership.has_caught_up.load(Ordering::Relaxed);
     wire::NodeReport {
         certificate_invalid: has_invalid_certificate(node),
         catching_up,
@@ -232,21 +234,21 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         damaged: damaged.collect(),
         node: node.node_id().get(),
         map_epoch: node.map.get().epoch(),
-        disk_free_bytes: node.disk_free_bytes.load(Ordering::Relaxed),
-        disk_full: node.disk_full.load(Ordering::Relaxed),
+        disk_free_bytes: node.disk.free_bytes.load(Ordering::Relaxed),
+        disk_full: node.disk.full.load(Ordering::Relaxed),
         disk_reserve_bytes: super::housekeeping::reserve_on_sled(node),
-        conversion: node.reports().conversion.lock().clone(),
-        purge: node.reports().purge.lock().clone(),
-        disk_level: node.disk_level().into(),
-        disk_used_bytes: node.wal.disk_bytes(),
+        conversion: node.reports.conversion.lock().clone(),
+        purge: node.reports.purge.lock().clone(),
+        disk_level: node.disk.level().into(),
+        disk_used_bytes: node.disk.wal.disk_bytes(),
         cache_bytes: node.cache.bytes(),
         cache_hit_ratio: node.cache.hit_ratio(),
         replicas: replicas.collect(),
-        version: node.version(),
+        version: node.membership.version(),
         time_ms: clock::now_ms(),
         diagnostics: serde_json::to_string(&diagnostics(node)).unwrap_or_default(),
-        leaving: node.leaving.load(Ordering::Relaxed),
-        silences: node.observed.lock().told(),
+        leaving: node.membership.leaving.load(Ordering::Relaxed),
+        silences: node.control.observed.lock().told(),
         ..Default::default()
     }
 }
@@ -254,7 +256,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
 fn has_invalid_certificate(node: &Node) -> bool {
     let (exposure, now_ms) = (borough_proto::metrics::recorder::exposure(), clock::now_ms());
     exposure.certificates.iter().any(|certificate| certificate.expires_ms <= now_ms)
-        || node.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
+        || node.membership.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
 }
 
 /// What this node says about itself, to the meta leader and to routers.
@@ -264,14 +266,14 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     report.build = borough_proto::metrics::recorder::build();
     report.engine = node.engine_kind().name().to_owned();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
-    report.disk_full = node.disk_full.load(Ordering::Relaxed);
-    report.disk_full_in_seconds = node.disk_trend.lock().seconds_until(node.reserve().bytes());
+    report.disk_full = node.disk.full.load(Ordering::Relaxed);
+    report.disk_full_in_seconds = node.disk.trend.lock().seconds_until(node.disk.reserve.bytes());
     report.reclaim_blocked =
-        report.disk_full && node.reserve().is_stuck(node.disk_free_bytes.load(Ordering::Relaxed));
+        report.disk_full && node.disk.reserve.is_stuck(node.disk.free_bytes.load(Ordering::Relaxed));
     report.idempotency = Some(crate::idempotency::report(node));
-    report.lost_files = node.dir.keeper().report();
-    report.open_files.clone_from(&node.reports().open_files.lock());
-    report.scrub_overdue_seconds = *node.reports().scrub_overdue_seconds.lock();
+    report.lost_files = node.disk.dir.keeper().report();
+    report.open_files.clone_from(&node.reports.open_files.lock());
+    report.scrub_overdue_seconds = *node.reports.scrub_overdue_seconds.lock();
     let offset = clock::offset_seconds().round() as i64;
     report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
@@ -283,7 +285,7 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let behind = node.groups.all().into_iter().filter(|group| group.is_far_behind());
     report.shards_behind = behind.filter_map(|group| Some(group.group.shard()?.get())).collect();
     report.shards_behind.truncate(SHARDS_BEHIND_REPORTED_MAX);
-    report.router = node.reports().router.get().cloned();
+    report.router = node.reports.router.get().cloned();
     if let Some(router) = &mut report.router {
         router.node = report.id;
     }

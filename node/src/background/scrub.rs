@@ -51,7 +51,8 @@ async fn run_passes(node: &Node, schedule: &Schedule) {
     let mut ticks = ticker(CHECK_EVERY);
     loop {
         ticks.tick().await;
-        if period.is_zero() || schedule.pass_age() < period || !node.ready.load(Ordering::Relaxed) {
+        if period.is_zero() || schedule.pass_age() < period || !node.membership.ready.load(Ordering::Relaxed)
+        {
             continue;
         }
         pass(node, schedule).await;
@@ -98,15 +99,15 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
         let Ok(Some(bytes)) = stepped else { return Some((work, stepped.map(drop))) };
         metrics::counter!(BYTES).increment(bytes as u64);
         if !is_awaited() {
-            node.pacer().idle_after_chore(started).await;
-            node.pacer().wait(bytes).await;
+            node.admission.pacer.idle_after_chore(started).await;
+            node.admission.pacer.wait(bytes).await;
         }
     }
 }
 
 /// Verifies the files of one replica, or else those that all share.
 async fn verify_engine(node: &Node, replica: Option<ReplicaId>) {
-    let engine = Arc::clone(&node.engine);
+    let engine = Arc::clone(&node.disk.engine);
     let listing = crate::blocking::run(move || engine.verify_parts(&|part| part == replica));
     let Ok(mut steps) = listing.await else { return };
     while let Some((rest, Err((space, error)))) =

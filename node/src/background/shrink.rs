@@ -70,23 +70,23 @@ pub(super) struct Shrinker {
 impl Shrinker {
     /// Shrinks the replicas that are due. Call it about once a second.
     pub(super) async fn run_if_due(&mut self, node: &Arc<Node>) {
-        let full = node.disk_full.load(Ordering::Relaxed);
+        let full = node.disk.full.load(Ordering::Relaxed);
         if full {
             self.full_at = Some(Instant::now());
         } else {
-            node.reserve().lacks_room.store(false, Ordering::Relaxed);
+            node.disk.reserve.lacks_room.store(false, Ordering::Relaxed);
         }
         let urgent = self.full_at.is_some_and(|at| at.elapsed() < URGENT_FOR);
         let mut due: Vec<Shard> = node.shards.load().values().cloned().collect();
         self.seen.retain(|&replica, _| node.groups.replica(replica).is_some());
-        let saved = self.saved.get_or_insert_with(|| read_peaks(node.dir.path()));
+        let saved = self.saved.get_or_insert_with(|| read_peaks(node.disk.dir.path()));
         due.retain(|shard| {
             let peak_bytes = saved.get(&shard.group.replica.get()).copied().unwrap_or(0);
             let seen = self.seen.entry(shard.group.replica).or_insert(Seen { peak_bytes, ..Seen::default() });
             seen.is_due(counted_bytes(shard), shard.group.state.applied(), full, urgent)
         });
         self.save_peaks(node).await;
-        let (reserve, free) = (node.reserve(), node.disk_free_bytes.load(Ordering::Relaxed));
+        let (reserve, free) = (&node.disk.reserve, node.disk.free_bytes.load(Ordering::Relaxed));
         // Wait for the removal of a collection to end, unless it waits for space itself.
         if reserve.removes_collections(free) {
             let unswept = unswept(due.clone(), node.map.get()).await;
@@ -104,7 +104,7 @@ impl Shrinker {
         let generations: Vec<_> = due.into_iter().map(|shard| shard.group.state.space()).collect();
         // Once writes have resumed, a copy must not fill the disk again.
         let keep_free = if full { reserve.floor_bytes() } else { node.config.limits.disk_free_bytes_min };
-        let (engine, ids, started) = (Arc::clone(&node.engine), spaces.clone(), Instant::now());
+        let (engine, ids, started) = (Arc::clone(&node.disk.engine), spaces.clone(), Instant::now());
         reserve.shrinking.store(true, Ordering::Relaxed);
         let shrink = move || {
             // Each space is flushed through its replica, so that damage sets that replica aside.
@@ -145,10 +145,10 @@ impl Shrinker {
             return;
         }
         saved.retain(|&replica, _| {
-            matches!(node.registry.standing(ReplicaId(replica)), Standing::Held { .. })
+            matches!(node.disk.registry.standing(ReplicaId(replica)), Standing::Held { .. })
         });
         saved.extend(self.seen.iter().map(|(replica, seen)| (replica.get(), seen.peak_bytes)));
-        let (path, peaks) = (node.dir.path().join(PEAKS), saved.clone());
+        let (path, peaks) = (node.disk.dir.path().join(PEAKS), saved.clone());
         let write = move || -> std::io::Result<()> {
             let new = path.with_extension("new");
             fs::write(&new, serde_json::to_vec(&peaks)?)?;
@@ -224,8 +224,8 @@ mod tests {
     async fn damage_that_the_flush_before_shrinking_meets_marks_its_replica() {
         let alone = Alone::on(Arc::new(Damaged(MemoryEngine::new())), Duration::from_millis(1), |_| {}).await;
         alone.write(1, vec![crate::state::tests::put("id", "{}")]).await;
-        alone.node.disk_full.store(true, Ordering::Relaxed);
-        alone.node.disk_free_bytes.store(1 << 20, Ordering::Relaxed);
+        alone.node.disk.full.store(true, Ordering::Relaxed);
+        alone.node.disk.free_bytes.store(1 << 20, Ordering::Relaxed);
         assert_eq!(alone.shard.group.state.damage.get(), None);
         Shrinker::default().run_if_due(&alone.node).await;
         assert!(alone.shard.group.state.damage.get().is_some());

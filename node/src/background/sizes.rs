@@ -24,7 +24,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let mut measured_at = HashMap::new();
         loop {
             let started = Instant::now();
-            if node.ready.load(Ordering::Relaxed) {
+            if node.membership.ready.load(Ordering::Relaxed) {
                 measure_changed(&node, &mut measured_at).await;
             }
             sleep(PAUSE.after(started.elapsed())).await;

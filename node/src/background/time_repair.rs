@@ -41,10 +41,10 @@ fn leads(node: &Node) -> bool {
 }
 
 async fn advance(node: &Arc<Node>) {
-    let catalog = node.catalog.shared();
+    let catalog = node.control.catalog.shared();
     let Some((operation, map)) = current(&catalog).zip(catalog.map.as_ref()) else { return };
-    let is_running = || node.catalog.operation_state(operation.id) == Some(OperationState::Running);
-    let shards = left(map, &node.observed.lock(), operation.id);
+    let is_running = || node.control.catalog.operation_state(operation.id) == Some(OperationState::Running);
+    let shards = left(map, &node.control.observed.lock(), operation.id);
     if shards.is_empty() && is_running() {
         tracing::info!(operation = operation.id, "repaired the time of all shards");
         let end = wire::EndOperation { operation: operation.id, stamp_ms: now_ms(), ..Default::default() };

@@ -26,7 +26,7 @@ pub(crate) async fn run(node: Arc<Node>) {
         let (mut ticks, mut passes) = (ticker(CHECK_EVERY), Passes::new());
         loop {
             ticks.tick().await;
-            while node.ready.load(Ordering::Relaxed) {
+            while node.membership.ready.load(Ordering::Relaxed) {
                 if !step(&node, &mut passes).await {
                     break;
                 }
@@ -78,7 +78,7 @@ async fn step(node: &Node, passes: &mut Passes) -> bool {
     let stepped = stepped.inspect_err(|error| tracing::debug!(shard = id.get(), %error, "stopped warming"));
     let rest = stepped.ok().flatten();
     if rest.is_some() {
-        node.pacer().idle_after_chore(started).await;
+        node.admission.pacer.idle_after_chore(started).await;
     }
     passes.insert(space, rest);
     true
@@ -92,6 +92,6 @@ async fn sweep(node: &Node) {
         if !sweep.keep_only(&spaces) {
             return;
         }
-        node.pacer().idle_after_chore(started).await;
+        node.admission.pacer.idle_after_chore(started).await;
     }
 }

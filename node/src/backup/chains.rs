@@ -97,14 +97,15 @@ pub async fn clean_up(node: Arc<Node>) {
 
 /// On the meta leader: raises the condition `backup_gap` once no chain has all changes of definitions.
 fn note_lost_definitions(node: &Node) {
-    let catalog = node.catalog.shared();
-    let is_lost = |chain: &String| node.catalog.held_definitions(chain).is_some_and(|held| held.is_lost);
+    let catalog = node.control.catalog.shared();
+    let is_lost =
+        |chain: &String| node.control.catalog.held_definitions(chain).is_some_and(|held| held.is_lost);
     if let Some(last) = &catalog.last_backup
         && node.meta().is_some_and(|meta| meta.is_leader())
         && !catalog.chain_expires_ms.is_empty()
         && catalog.chain_expires_ms.keys().all(is_lost)
     {
-        node.observed.lock().events.record_lost_definitions(last.time_ms, now_ms());
+        node.control.observed.lock().events.record_lost_definitions(last.time_ms, now_ms());
     }
 }
 
@@ -112,7 +113,7 @@ async fn expire(node: &Arc<Node>) {
     if node.map.get().wire().backup_chains.is_empty() || !node.meta().is_some_and(|meta| meta.is_leader()) {
         return;
     }
-    let (stamp_ms, chains) = (now_ms(), node.catalog.shared().chain_expires_ms.clone());
+    let (stamp_ms, chains) = (now_ms(), node.control.catalog.shared().chain_expires_ms.clone());
     if let Some((chain, _)) = chains.into_iter().find(|&(_, expires_ms)| expires_ms <= stamp_ms) {
         tracing::info!(chain, "backup chain expired; the next backup will be a full one");
         let change = Some(Change::Backup(wire::BackupChange { stamp_ms, ..Default::default() }));
@@ -154,10 +155,10 @@ async fn check_holds(node: &Node, leader: &Leader, known: &Sizes, sizes: &mut Si
 /// On the meta leader: whether some shard's changes for `chain`, or those of definitions, fill half of their room or have
 /// overflowed it.
 pub fn is_half_full(node: &Node, chain: &str) -> bool {
-    if node.catalog.held_definitions(chain).is_some_and(|held| held.is_lost || held.share >= 0.5) {
+    if node.control.catalog.held_definitions(chain).is_some_and(|held| held.is_lost || held.share >= 0.5) {
         return true;
     }
-    let (map, observed) = (node.map.get(), node.observed.lock());
+    let (map, observed) = (node.map.get(), node.control.observed.lock());
     let Some(epoch) = map.wire().backup_chains.get(chain) else { return false };
     let mut holds = observed.chain_holds(map.wire());
     holds.any(|holds| holds.half_full.contains(epoch) || holds.overflowed.contains(epoch))
@@ -165,6 +166,6 @@ pub fn is_half_full(node: &Node, chain: &str) -> bool {
 
 /// The number of the last cut in a backup location, or 0 if the catalog knows of none.
 pub fn last_cut_in(node: &Node, location: &str) -> u64 {
-    let catalog = node.catalog.shared();
+    let catalog = node.control.catalog.shared();
     catalog.stored_cuts.iter().find(|stored| stored.location == location).map_or(0, |stored| stored.cut)
 }

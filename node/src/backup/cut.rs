@@ -75,7 +75,7 @@ impl Cuts {
 pub async fn history(node: &Node, read: wire::ReadHistory) -> Result<wire::BackupReply, Fault> {
     let meta = node.meta().ok_or_else(|| Fault::not_leader(None))?;
     meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
-    let changes = node.catalog.definition_changes(read.after, read.through);
+    let changes = node.control.catalog.definition_changes(read.after, read.through);
     Ok(wire::BackupReply { history: changes.map(|changes| wire::History { changes }), ..Default::default() })
 }
 
@@ -86,7 +86,7 @@ fn failed(reason: String) -> Fault {
 
 async fn current_map(node: &Node, meta: &Group) -> Result<wire::ClusterMap, Fault> {
     meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
-    Ok(node.catalog.map())
+    Ok(node.control.catalog.map())
 }
 
 /// A subscription whose last seek is unfinished in a shard. A restore would not finish it.

@@ -80,7 +80,7 @@ pub async fn page(
         Box::pin(open_restored_backlogs(leader, deadline)).await?;
     }
     let (mut selection, now_ms) = (selection(leader, hashes), leader.now_ms());
-    if leader.node().pacer().share() < 1.0 {
+    if leader.node().admission.pacer.share() < 1.0 {
         selection.bytes_max = SHORT_PAGE_BYTES;
     }
     selection.collections.retain(|id| page.collections.is_empty() || page.collections.contains(id));

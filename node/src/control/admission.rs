@@ -56,7 +56,7 @@ pub async fn register(
             }
         }
     }
-    let one_at_a_time = Arc::clone(&node.admitting).lock_owned().await;
+    let one_at_a_time = Arc::clone(&node.control.admitting).lock_owned().await;
     if record_of(node, &join) != record {
         return None;
     }
@@ -77,12 +77,12 @@ pub async fn register(
 fn has_unused_invitation(node: &Node, join: &wire::JoinRequest) -> bool {
     let invitation = invitation_of(&join.incarnation);
     invitation.is_some()
-        && node.catalog.catalog().incarnations.keys().all(|known| invitation_of(known) != invitation)
+        && node.control.catalog.catalog().incarnations.keys().all(|known| invitation_of(known) != invitation)
 }
 
 /// The catalog's record of the member that `join` would replace.
 fn record_of(node: &Node, join: &wire::JoinRequest) -> Option<wire::NodeInfo> {
-    let catalog = node.catalog.catalog();
+    let catalog = node.control.catalog.catalog();
     let id = *catalog.incarnations.get(&join.incarnation)?;
     catalog.map?.nodes.into_iter().find(|info| info.id == id && info.state() != wire::NodeState::Removed)
 }
@@ -123,8 +123,8 @@ async fn decide(
     }
     // The node has moved, or the recorded process is alive behind a broken link. Its reports tell which.
     let id = NodeId(record.id);
-    let (term, map) = (meta.view().term, node.catalog.map());
-    let mut observed = node.observed.lock();
+    let (term, map) = (meta.view().term, node.control.catalog.map());
+    let mut observed = node.control.observed.lock();
     observed.lead(term).tick(&map);
     let reporting = observed.is_up(id)
         && observed.latest(id).is_some_and(|report| !report.leaving && report.version != join.version);

@@ -28,14 +28,14 @@ struct Creating<'a>(&'a Node);
 
 impl<'a> Creating<'a> {
     fn announce(node: &'a Node) -> Self {
-        node.creating.store(true, Ordering::SeqCst);
+        node.control.creating.store(true, Ordering::SeqCst);
         Self(node)
     }
 }
 
 impl Drop for Creating<'_> {
     fn drop(&mut self) {
-        self.0.creating.store(false, Ordering::SeqCst);
+        self.0.control.creating.store(false, Ordering::SeqCst);
     }
 }
 
@@ -43,7 +43,13 @@ impl Drop for Creating<'_> {
 /// of two that do so at once each sees the other, or one sees that the other has done it. The lower address goes on.
 /// One that does not answer has not been started yet, unless this is to be `sure`.
 async fn check_seeds(node: &Node, sure: bool) -> Result<(), Status> {
-    let own = node.advertised.get().ok_or_else(|| Status::unavailable("the node is starting"))?.addr.clone();
+    let own = node
+        .membership
+        .advertised
+        .get()
+        .ok_or_else(|| Status::unavailable("the node is starting"))?
+        .addr
+        .clone();
     let deadline = Instant::now() + PATIENCE;
     for seed in node.config.join.iter().filter(|&seed| *seed != own) {
         loop {
@@ -117,13 +123,13 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
         return Err(Status::invalid_argument(format!("replicas: must be 1 to {}", limits::REPLICAS_MAX)));
     }
     let security = node.config.requires_tls().then(|| guarded(request)).transpose()?;
-    let _one_at_a_time = node.initialising.lock().await;
+    let _one_at_a_time = node.control.initialising.lock().await;
     let _creating = Creating::announce(node);
-    if node.identity.get().is_none() {
+    if node.membership.identity.get().is_none() {
         check_seeds(node, request.sure).await?;
         super::clocks::poll_seeds(node).await;
     }
-    let cluster_id = match node.identity.get() {
+    let cluster_id = match node.membership.identity.get() {
         // An earlier attempt that died between identity and catalog is finished here.
         Some(identity) if identity.node == NodeId(1) && node.map.get().epoch() == 0 => {
             identity.cluster_id.clone()
@@ -137,19 +143,20 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
         engine => engine,
     };
     node.adopt_engine(engine).map_err(|error| Status::internal(error.to_string()))?;
-    node.dir.keep_identity(&identity).map_err(|error| Status::internal(error.to_string()))?;
-    let kept = node.identity.get_or_init(|| identity);
+    node.disk.dir.keep_identity(&identity).map_err(|error| Status::internal(error.to_string()))?;
+    let kept = node.membership.identity.get_or_init(|| identity);
     if kept.cluster_id != cluster_id {
         return Err(exists(&kept.cluster_id));
     }
-    node.engine.set_format(borough_proto::format::CURRENT);
+    node.disk.engine.set_format(borough_proto::format::CURRENT);
     if let Some(meta) = node.meta() {
         node.finish_creating(&meta, NodeId(1)).await.map_err(Status::internal)?;
     } else {
         let opened = node.open(GroupId::META, FIRST_META_REPLICA, Some(NodeId(1)), 0).await;
         opened.map_err(|error| Status::internal(error.to_string()))?;
     }
-    let advertised = node.advertised.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
+    let advertised =
+        node.membership.advertised.get().ok_or_else(|| Status::unavailable("the node is starting"))?;
     let command = wire::CatalogCommand {
         change: Some(Change::Init(wire::InitCatalog {
             cluster_id: cluster_id.clone(),

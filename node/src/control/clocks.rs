@@ -28,7 +28,7 @@ const MAJORITY_WAIT: Duration = Duration::from_secs(5);
 
 /// Polls once, before the node serves. It may not lead until a poll has had enough answers.
 pub(crate) async fn start(node: &Node) {
-    node.clock().unchecked.store(true, Ordering::Release);
+    node.clock.unchecked.store(true, Ordering::Release);
     poll_members(node, START_PATIENCE, false).await;
 }
 
@@ -37,7 +37,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let started = Instant::now();
     let polls = async {
         loop {
-            sleep(if node.clock().unchecked.load(Ordering::Acquire) { RETRY } else { POLL_EVERY }).await;
+            sleep(if node.clock.unchecked.load(Ordering::Acquire) { RETRY } else { POLL_EVERY }).await;
             let patience = node.peers.round_trips.extend(PATIENCE, 1);
             poll_members(&node, patience, started.elapsed() >= MAJORITY_WAIT).await;
         }
@@ -47,13 +47,14 @@ pub(crate) async fn run(node: Arc<Node>) {
 
 /// Before a node creates a cluster, the seeds that answer stand in for its members.
 pub(super) async fn poll_seeds(node: &Node) {
-    let seeds = node.advertised.get().map(|own| node.config.seeds_besides(&own.addr)).unwrap_or_default();
+    let seeds =
+        node.membership.advertised.get().map(|own| node.config.seeds_besides(&own.addr)).unwrap_or_default();
     let clients = seeds.iter().filter_map(|seed| node.peers.traffic_client_at(seed).ok()).collect();
     let answers = ask_all(node, clients, STRAGGLERS).await;
-    clock::follow(&Poll { members: answers.len() + 1, answers, stored: Duration::ZERO }, node.clock());
+    clock::follow(&Poll { members: answers.len() + 1, answers, stored: Duration::ZERO }, &node.clock);
     // Its own clock is a majority until they have joined, and must not undo the result at once.
-    node.clock().confirmed.store(true, Ordering::Release);
-    node.clock().unchecked.store(false, Ordering::Release);
+    node.clock.confirmed.store(true, Ordering::Release);
+    node.clock.unchecked.store(false, Ordering::Release);
 }
 
 async fn poll_members(node: &Node, patience: Duration, one_peer_will_do: bool) {
@@ -68,7 +69,7 @@ async fn poll_members(node: &Node, patience: Duration, one_peer_will_do: bool) {
     let stored_ms = node.shards.load().values().map(|shard| shard.machine.header().time_ms).max();
     let poll =
         Poll { answers, members: peers.len() + 1, stored: Duration::from_millis(stored_ms.unwrap_or(0)) };
-    let standing = node.clock();
+    let standing = &node.clock;
     clock::follow(&poll, standing);
     if standing.confirmed.load(Ordering::Acquire)
         || poll.has_majority()

@@ -60,24 +60,24 @@ pub async fn run(node: Arc<Node>) {
             _ = ticks.tick() => false,
             () = async {
                 tokio::time::sleep_until(builds_due).await;
-                node.reports().index_built.notified().await;
+                node.reports.index_built.notified().await;
             } => true,
             () = node.stop.cancelled() => return,
         };
         let view = node.meta().map(|meta| meta.view()).filter(|view| view.is_leader);
         let Some(view) = view else { continue };
-        if node.leaving.load(std::sync::atomic::Ordering::Relaxed) {
+        if node.membership.leaving.load(std::sync::atomic::Ordering::Relaxed) {
             continue;
         }
         let started = Instant::now();
-        let catalog = node.catalog.shared();
+        let catalog = node.control.catalog.shared();
         let Some(map) = &catalog.map else { continue };
         if only_builds {
             advance_index_builds(&node, &catalog, map, &mut builds_due).await;
             continue;
         }
         let (settings, now) = (&node.config.placement, (started, now_ms()));
-        let steps = planner.round(view.term, &catalog, &mut node.observed.lock(), settings, now);
+        let steps = planner.round(view.term, &catalog, &mut node.control.observed.lock(), settings, now);
         let adding = plan::adds_empty_replicas(&catalog, &steps).then_some(map.epoch);
         if progress.0 != adding {
             progress = (adding, Instant::now());
@@ -92,9 +92,9 @@ pub async fn run(node: Arc<Node>) {
         let steps = steps.into_iter().map(|step| carry_out(&node, &busy, view.term, step));
         futures::future::join_all(steps).await;
         advance_index_builds(&node, &catalog, map, &mut builds_due).await;
-        let step = conversion::next(&catalog, map, &node.observed.lock(), now_ms());
+        let step = conversion::next(&catalog, map, &node.control.observed.lock(), now_ms());
         let purge_steps =
-            purge::next(&catalog, map, &node.observed.lock(), node.config.purge_period, now_ms());
+            purge::next(&catalog, map, &node.control.observed.lock(), node.config.purge_period, now_ms());
         for step in step.into_iter().chain(purge_steps) {
             record(&node, step).await;
         }
@@ -111,7 +111,7 @@ async fn advance_index_builds(
     if Instant::now() < *due {
         return;
     }
-    let mut changes = builds::changes(catalog, map, &node.observed.lock());
+    let mut changes = builds::changes(catalog, map, &node.control.observed.lock());
     for change in &mut changes {
         if let Change::EndOperation(end) = change {
             tracing::info!(operation = end.operation, "index build ended");
@@ -151,11 +151,11 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
             .await;
         }
         Step::Move { operation, position, act: Act::Wait(why), .. } => {
-            node.observed.lock().waits(operation, position, Some(why));
+            node.control.observed.lock().waits(operation, position, Some(why));
         }
         Step::Move { operation, position, epoch, act: Act::Begin, group } => {
             tracing::info!(operation, %group, "starting a replica move");
-            node.observed.lock().waits(operation, position, None);
+            node.control.observed.lock().waits(operation, position, None);
             record(node, Change::BeginMove(wire::BeginMove { operation, r#move: position, epoch })).await;
             crash::reached("move-begun");
         }
@@ -165,7 +165,7 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
                 return;
             }
             tracing::info!(operation, %group, "rolling back a replica move");
-            node.observed.lock().waits(operation, position, None);
+            node.control.observed.lock().waits(operation, position, None);
             let undo = wire::UndoMove { operation, r#move: position, undone: false, epoch: 0 };
             record(node, Change::UndoMove(undo)).await;
             crash::reached("move-taken-back");
@@ -247,11 +247,11 @@ fn switch(
                 tracing::info!(operation, %group, "membership changed");
                 let of_catalog = group == GroupId::META;
                 crash::reached(if of_catalog { "catalog-members-changed" } else { "members-changed" });
-                driver.observed.lock().waits(operation, position, None);
+                driver.control.observed.lock().waits(operation, position, None);
                 record(&driver, done).await;
                 crash::reached(if of_catalog { "catalog-change-recorded" } else { "change-recorded" });
             }
-            Err(wait) => driver.observed.lock().record_wait(operation, position, wait),
+            Err(wait) => driver.control.observed.lock().record_wait(operation, position, wait),
         }
     });
 }
@@ -306,7 +306,7 @@ async fn ask_leader(
     request: wire::ReconfigureRequest,
 ) -> Result<(), Wait> {
     let leader = match group.shard() {
-        Some(shard) => node.observed.lock().leader(shard),
+        Some(shard) => node.control.observed.lock().leader(shard),
         None => Some(node.node_id()),
     };
     nodes.sort_by_key(|&candidate| Some(candidate) != leader);

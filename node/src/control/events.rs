@@ -34,7 +34,7 @@ impl Recorder {
             let message =
                 format!("{subject} has no quorum of the meta group, because it cannot reach {lost}");
             let cut_off = Kind::NO_QUORUM.error(subject, message, LOST_QUORUM_REMEDY);
-            return node.observed.lock().events.raise(&[cut_off], now_ms);
+            return node.control.observed.lock().events.raise(&[cut_off], now_ms);
         }
         let Some(view) =
             node.meta().map(|meta| meta.view()).filter(|view| view.is_leader && health::leads_meta(node))
@@ -52,11 +52,11 @@ impl Recorder {
             ));
         }
         let knows_all = {
-            let mut observed = node.observed.lock();
+            let mut observed = node.control.observed.lock();
             observed.lead(view.term).tick(map.wire());
             observed.knows_all(map.wire())
         };
-        let catalog = node.catalog.shared();
+        let catalog = node.control.catalog.shared();
         let status = conditions::repeated_status(node, &catalog, &mut self.definitions);
         let names = builds::recorded_names(&catalog, &status.base.operations);
         events.extend(status.base.operations.iter().flat_map(|one| operation(one, &names)));
@@ -66,8 +66,8 @@ impl Recorder {
             condition.message.truncate(without_ids(&condition.message).len());
         }
         self.tokens.write(&raised, now_ms);
-        node.observed.lock().stalls.note_operations(&status.base.operations);
-        let log = &mut node.observed.lock().events;
+        node.control.observed.lock().stalls.note_operations(&status.base.operations);
+        let log = &mut node.control.observed.lock().events;
         log.extend(events);
         if knows_all && !raised.iter().any(|found| found.is(Kind::NO_QUORUM)) {
             log.clear_others(&raised, map.nodes(), now_ms);
@@ -77,13 +77,14 @@ impl Recorder {
 }
 
 fn unreachable(node: &Node) -> String {
-    let names: Vec<_> = node.unreachable.lock().keys().map(|peer| format!("node {}", peer.get())).collect();
+    let names: Vec<_> =
+        node.membership.unreachable.lock().keys().map(|peer| format!("node {}", peer.get())).collect();
     names.join(", ")
 }
 
 pub(crate) fn record_backup_failure(node: &Node, reason: &str) {
-    let stored_ms = node.catalog.catalog().last_backup.map_or(0, |last| last.time_ms);
-    node.observed.lock().events.record_backup_failure(reason, stored_ms, now_ms());
+    let stored_ms = node.control.catalog.catalog().last_backup.map_or(0, |last| last.time_ms);
+    node.control.observed.lock().events.record_backup_failure(reason, stored_ms, now_ms());
 }
 
 fn membership(before: &[wire::NodeInfo], after: &[wire::NodeInfo], now_ms: u64) -> Vec<ClusterEvent> {

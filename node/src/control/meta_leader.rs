@@ -193,7 +193,7 @@ async fn refuse_reuse(node: &Node, command: &wire::CatalogCommand) -> Option<wir
     }
     let Change::PutCollection(put) = change else { return None };
     let name = &put.collection.as_ref()?.name;
-    if map.collection(name).is_some() || !node.catalog.saw_deletion_of(name) {
+    if map.collection(name).is_some() || !node.control.catalog.saw_deletion_of(name) {
         return None;
     }
     let deadline = Instant::now() + node.peers.round_trips.extend(CALL_MAX / 2, 2);
@@ -213,7 +213,7 @@ async fn refuse_format(
         return None;
     }
     hear_all(node, meta.view().term, admission::REPORTS_DUE).await;
-    refusal_by_nodes(map.wire(), &node.observed.lock(), command)
+    refusal_by_nodes(map.wire(), &node.control.observed.lock(), command)
 }
 
 fn refusal_by_nodes(

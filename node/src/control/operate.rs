@@ -69,27 +69,27 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     }
     let _one_at_a_time = match &call {
         Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }) => None,
-        _ => Some(node.operating.lock().await),
+        _ => Some(node.control.operating.lock().await),
     };
-    let catalog = node.catalog.shared();
+    let catalog = node.control.catalog.shared();
     let Some(map) = &catalog.map else {
         return refused(Kind::Refused, "the cluster is not initialised");
     };
     let known = |id: u64| map.nodes.iter().any(|info| info.id == id);
     let change = match call {
         Call::Get(0) => {
-            let observed = node.observed.lock();
+            let observed = node.control.observed.lock();
             let items =
                 catalog.operations.iter().rev().map(|operation| status(&catalog, operation, &observed, true));
             return answer(&OperationList { items: items.collect() });
         }
         Call::Get(id) => return show(node, &catalog, id),
         Call::Rebalance(wire::Rebalance { validate_only: true }) => {
-            return answer(&rebalance_plan(&catalog, map, &node.observed.lock()));
+            return answer(&rebalance_plan(&catalog, map, &node.control.observed.lock()));
         }
         Call::Rebalance(wire::Rebalance { validate_only: false }) => {
             let moves = {
-                let observed = node.observed.lock();
+                let observed = node.control.observed.lock();
                 // While it is not known who stays, it waits.
                 let known = plan::silent_members(map, &observed).is_empty();
                 if known { plan::missing_moves(&catalog, &observed) } else { Vec::new() }
@@ -111,7 +111,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         }
         Call::Drain(id) | Call::Remove(id) | Call::ForceRemove(id) => {
             let (remove, force) = (!matches!(call, Call::Drain(_)), matches!(call, Call::ForceRemove(_)));
-            match drain(&catalog, map, &node.observed.lock(), id, remove, force) {
+            match drain(&catalog, map, &node.control.observed.lock(), id, remove, force) {
                 Ok(start) => start,
                 Err(why) => return refused(Kind::Refused, why),
             }
@@ -127,13 +127,15 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 Err(why) => return refused(Kind::Refused, why),
             },
         },
-        Call::SetReplicas(replicas) => match set_replicas(&catalog, map, &node.observed.lock(), replicas) {
-            Ok(change) => change,
-            Err(why) => return refused(Kind::Refused, why),
-        },
+        Call::SetReplicas(replicas) => {
+            match set_replicas(&catalog, map, &node.control.observed.lock(), replicas) {
+                Ok(change) => change,
+                Err(why) => return refused(Kind::Refused, why),
+            }
+        }
         Call::SetEngine(engine) => {
             let (set, obstacle) = {
-                let observed = node.observed.lock();
+                let observed = node.control.observed.lock();
                 let set = conversion::command(map, &observed, engine, now_ms());
                 (set, conversion::obstacle(map, &observed, set.engine()))
             };
@@ -145,7 +147,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
         }
         Call::Purge(_) => Change::StartPurge(now_ms()),
         Call::RepairTime(request) => {
-            let (observed, stamp_ms) = (node.observed.lock(), now_ms());
+            let (observed, stamp_ms) = (node.control.observed.lock(), now_ms());
             let found = time_repair::plan(&catalog, map, &observed, stamp_ms);
             match time_repair::obstacle(map, &observed, request.router_ms, stamp_ms) {
                 Some(why) => return refused(Kind::Refused, why),
@@ -181,15 +183,15 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     }
     crash::reached("call-recorded");
     {
-        let mut observed = node.observed.lock();
+        let mut observed = node.control.observed.lock();
         // Why its moves waited may no longer be so.
         observed.forget_waits(reply.operation);
-        let outlook = plan::outlook(&node.catalog.shared(), &observed);
+        let outlook = plan::outlook(&node.control.catalog.shared(), &observed);
         observed.expects(outlook);
     }
     let shown = match reply.operation {
         0 => wire::OperateReply { result: Kind::Ok.into(), ..Default::default() },
-        operation => show(node, &node.catalog.shared(), operation),
+        operation => show(node, &node.control.catalog.shared(), operation),
     };
     wire::OperateReply { epoch: reply.epoch, ..shown }
 }
@@ -201,9 +203,9 @@ pub async fn hear_all(node: &Node, term: u64, patience: Duration) {
     loop {
         {
             // Read each time, because a tick drops the reports of nodes that its map lacks.
-            let catalog = node.catalog.shared();
+            let catalog = node.control.catalog.shared();
             let Some(map) = &catalog.map else { return };
-            let mut observed = node.observed.lock();
+            let mut observed = node.control.observed.lock();
             observed.lead(term).tick(map);
             // With a limit, because a leader that is replaced meanwhile gets no more reports.
             let awaits = observed.awaits_report(map) && asked.elapsed() < node.config.raft.suspect_after;
@@ -227,7 +229,7 @@ fn is_same(running: &wire::Reshard, wanted: wire::StartReshard) -> bool {
 fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
     match catalog.find_operation(id) {
         Some(operation) => {
-            let shown = answer(&status(catalog, operation, &node.observed.lock(), true));
+            let shown = answer(&status(catalog, operation, &node.control.observed.lock(), true));
             wire::OperateReply { operation: id, ..shown }
         }
         None => refused(Kind::NotFound, absence(catalog, id)),
@@ -327,7 +329,7 @@ mod tests {
         let record = |change: Change| {
             let command = Bytes::from(wire::CatalogCommand { change: Some(change) }.encode_to_vec());
             let position = (Bytes::from_static(b"applied"), Bytes::from_static(b"1"));
-            node.catalog.apply(&space, &[(1, command)], position).unwrap();
+            node.control.catalog.apply(&space, &[(1, command)], position).unwrap();
         };
         let join = |id: u64| wire::JoinRequest { incarnation: id.to_string(), ..Default::default() };
         record(Change::Init(wire::InitCatalog { node: Some(join(1)), ..Default::default() }));
@@ -338,12 +340,12 @@ mod tests {
         let mut call = Box::pin(hear_all(node, 1, Duration::MAX));
         assert!(timeout(SECOND, &mut call).await.is_err(), "a plan would leave node 2 out");
         assert!(timeout(SECOND, hear_all(node, 1, REPORTS_DUE)).await.is_ok(), "the status does not wait");
-        node.observed.lock().report(wire::NodeReport { node: 2, ..Default::default() });
+        node.control.observed.lock().report(wire::NodeReport { node: 2, ..Default::default() });
         assert!(timeout(SECOND, call).await.is_ok());
 
         record(Change::Join(join(3)));
         hear_all(node, 1, Duration::MAX).await;
-        assert_eq!(node.observed.lock().health(NodeId(3)), Health::Suspect);
+        assert_eq!(node.control.observed.lock().health(NodeId(3)), Health::Suspect);
         alone.end().await;
     }
 }

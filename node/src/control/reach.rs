@@ -29,7 +29,7 @@ async fn call_all(node: &Node) {
     let mut calls = Vec::new();
     for info in map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed) {
         let (id, cluster_id) = (NodeId(info.id), map.cluster_id());
-        if id != node.node_id() && node.observed.lock().is_up(id) {
+        if id != node.node_id() && node.control.observed.lock().is_up(id) {
             calls.push(async move {
                 let answer = probe::ask(&node.peers, &info.addr, &wire::Probe::default()).await;
                 let is_there = answer.is_some_and(|answer| {
@@ -40,5 +40,5 @@ async fn call_all(node: &Node) {
         }
     }
     let unanswered = join_all(calls).await;
-    node.observed.lock().note_unanswered(unanswered.into_iter().flatten());
+    node.control.observed.lock().note_unanswered(unanswered.into_iter().flatten());
 }

@@ -30,7 +30,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         return waits("this replica does not lead".to_owned(), group.leader_node());
     }
     // A meta leader that was paused must not bring back what the next one has undone (I6).
-    if node.meta_term.fetch_max(request.term, Ordering::SeqCst) > request.term {
+    if node.membership.meta_term.fetch_max(request.term, Ordering::SeqCst) > request.term {
         return waits("the meta group has another leader".to_owned(), Some(node.node_id()));
     }
     let map = node.map.get();
@@ -58,7 +58,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         // The reply lets the catalog drop these replicas, and their nodes then delete them (I17).
         let drops =
             info.is_some_and(|info| info.replicas.iter().any(|it| !voters.contains_key(&ReplicaId(it.id))));
-        let is_damaged = |replica| group.state.is_damaged(replica) || node.registry.is_damaged(replica);
+        let is_damaged = |replica| group.state.is_damaged(replica) || node.disk.registry.is_damaged(replica);
         if drops && voters.keys().copied().all(is_damaged) {
             return waits("all replicas that would remain are damaged".to_owned(), Some(node.node_id()));
         }
@@ -67,7 +67,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         // The catalog's entries are cheap to apply. A flush that finds no disk space stops the node.
         if voters.keys().any(is_new)
             && group.group != GroupId::META
-            && node.disk_level() < wire::DiskLevel::Low
+            && node.disk.level() < wire::DiskLevel::Low
             && let Err(reason) = group.prefer_snapshots().await
         {
             return waits(reason, Some(node.node_id()));

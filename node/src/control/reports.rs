@@ -16,16 +16,16 @@ pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {
     let map_epoch = map.epoch();
     let meta = node.meta();
     if let Some(view) = meta.as_ref().map(|meta| meta.view()).filter(|view| view.is_leader) {
-        let mut observed = node.observed.lock();
+        let mut observed = node.control.observed.lock();
         let remote_sizes = observed.lead(view.term).remote_sizes(map.wire(), &report);
         let has_built = report.replicas.iter().flat_map(|replica| &replica.indexes).any(|index| index.built);
         observed.report(report);
         if has_built {
-            node.reports().index_built.notify_one();
+            node.reports.index_built.notify_one();
         }
         let silences = observed.silences().to_vec();
         let leader_node = node.node_id().get();
-        let full = observed.full_groups(map.wire()).unwrap_or_else(|| node.reserve().heard());
+        let full = observed.full_groups(map.wire()).unwrap_or_else(|| node.disk.reserve.heard());
         let full_groups = full.into_iter().map(|(group, level)| (group.get(), level.into())).collect();
         return wire::ReportReply {
             map_epoch,
@@ -55,10 +55,11 @@ pub async fn status_local(node: &Node) -> Result<wire::StatusReply, Status> {
         });
     };
     hear_all(node, meta.view().term, REPORTS_DUE).await;
-    let catalog = node.catalog.shared();
+    let catalog = node.control.catalog.shared();
     let mut document = conditions::status(node, &catalog);
     // It takes a plan, which the events and metrics need not pay for.
-    document.growth = growth::describe(&catalog, &node.observed.lock(), &node.config.placement, now_ms());
+    document.growth =
+        growth::describe(&catalog, &node.control.observed.lock(), &node.config.placement, now_ms());
     let json = serde_json::to_string(&document).map_err(|error| Status::internal(error.to_string()))?;
     Ok(wire::StatusReply { json, ..Default::default() })
 }
@@ -106,7 +107,7 @@ mod tests {
 
         report(1, Full);
         assert_eq!(report(2, Free), None, "node 3 may have room");
-        node.reserve().hear([(GroupId(1), Low)].into());
+        node.disk.reserve.hear([(GroupId(1), Low)].into());
         for expected in [Low, Full] {
             sleep(node.config.raft.suspect_after * 2 / 3).await;
             report(1, Full);

@@ -88,7 +88,7 @@ impl InProcess {
     /// The router has begun to drain, so other routers stop sending clients to it.
     pub fn withdraw(&self) {
         if let Some(open) = self.open.get() {
-            open.node.reports().router_drains.store(true, Ordering::Relaxed);
+            open.node.reports.router_drains.store(true, Ordering::Relaxed);
         }
     }
 
@@ -105,7 +105,7 @@ impl InProcess {
 
     /// The reason that `seed` gave for not admitting the node at the last attempt.
     pub fn not_admitted_by(&self, seed: &str) -> Option<String> {
-        self.open.get()?.node.reports().not_admitted.lock().get(seed).cloned()
+        self.open.get()?.node.membership.not_admitted.lock().get(seed).cloned()
     }
 
     /// `Cluster.Init`, for the process that runs the node. A socket could lead to another node.
@@ -129,7 +129,7 @@ impl InProcess {
     /// Tells the cluster of a certificate of an admin, a backup job or a CA that this machine has in its files.
     pub fn keep_certificate(&self, certificate: Certificate) {
         if let Some(Open { node, .. }) = self.running() {
-            node.certificates().lock().note_kept(certificate, crate::clock::now_ms());
+            node.membership.certificates.lock().note_kept(certificate, crate::clock::now_ms());
         }
     }
 
@@ -137,7 +137,7 @@ impl InProcess {
     pub fn renewable_certificates(&self) -> Option<Renewable> {
         let node = &self.running()?.node;
         let (map, agreed_ms) = (node.map.get(), certificates::agreed_ms(node));
-        let mut register = node.certificates().lock();
+        let mut register = node.membership.certificates.lock();
         match agreed_ms {
             Some(agreed_ms) => Some(register.renewable(&map, agreed_ms)),
             None => register.renewable_after_expiry(&map, token::now_ms()),
@@ -153,13 +153,13 @@ impl InProcess {
 
     /// The newest certificate for `key` that the cluster knows.
     pub fn newest_certificate(&self, key: &Digest) -> Option<Certificate> {
-        self.running()?.node.certificates().lock().newest(key).cloned()
+        self.running()?.node.membership.certificates.lock().newest(key).cloned()
     }
 
     /// Starts to serve. Called within the node's runtime, once its replicas are open.
     pub(super) fn open(&self, node: &Arc<Node>) {
         if let Some(router) = self.router.get() {
-            node.reports().router.get_or_init(|| router.clone());
+            node.reports.router.get_or_init(|| router.clone());
         }
         let trust = Trust::Certified { subject: "embedded router".to_owned(), roles: vec![Role::Router] };
         let peer = Arc::new(Peer { addr: SocketAddr::from(([127, 0, 0, 1], 0)), trust });
@@ -210,13 +210,16 @@ impl LocalNode for InProcess {
 
     fn is(&self, map: &ClusterMap, id: NodeId) -> bool {
         self.open.get().is_some_and(|Open { node, .. }| {
-            node.identity.get().is_some_and(|own| own.node == id && own.cluster_id == map.cluster_id())
-                && node.lineage.descends_from(Run::recorded(map, id))
+            node.membership
+                .identity
+                .get()
+                .is_some_and(|own| own.node == id && own.cluster_id == map.cluster_id())
+                && node.membership.lineage.descends_from(Run::recorded(map, id))
         })
     }
 
     fn connect(&self, addr: &str) -> Option<io::Result<Box<dyn ByteStream>>> {
-        let advertised = self.open.get().and_then(|open| open.node.advertised.get());
+        let advertised = self.open.get().and_then(|open| open.node.membership.advertised.get());
         if addr != OWN_ADDRESS && advertised.is_none_or(|own| own.addr != addr) {
             return None;
         }
@@ -245,7 +248,7 @@ impl LocalNode for InProcess {
     }
 
     fn shed_percent(&self) -> u32 {
-        self.open.get().map_or(0, |open| open.node.traffic.shed_percent())
+        self.open.get().map_or(0, |open| open.node.admission.traffic.shed_percent())
     }
 
     /// Two thirds, because it covers the node's work on the router's requests, and holds responses for slow clients.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::{ChannelSettings, Connect};
@@ -10,8 +9,6 @@ use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use futures::{StreamExt as _, stream};
-use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -19,19 +16,15 @@ use super::{RunError, preflight};
 use crate::cache::Cache;
 use crate::config::{Config, EngineKind, memory};
 use crate::environment::Environment;
-use crate::fencing::addresses::Addresses;
 use crate::fencing::survey::Survey;
 use crate::fencing::{self, Refusal, runs, seeds};
 use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
 use crate::map::{self, MapCell};
-use crate::node::{Node, damage, given_up};
+use crate::node::{Admission, Control, Disk, Membership, Node, damage, given_up};
 use crate::opening::Progress;
-use crate::placement::catalog_machine::CatalogMachine;
-use crate::placement::observe::Observed;
 use crate::raft::{Groups, Peers};
 use crate::registry::{Registry, Standing};
 use crate::store::{self, BufferedEngine, Engine, move_aside, open_sized_engine};
-use crate::traffic::Traffic;
 use crate::wal::{Options, Wal, WalError};
 
 /// Sizes the page cache of the catalog, and of replicas that the stored map does not list.
@@ -138,10 +131,10 @@ pub(super) async fn recover(
     }
     let node = assemble(config, channel, tls, Opened { dir, identity, lineage, registry, wal, engine })?;
     node.map.offer(Arc::clone(&stored));
-    if seeds::may_be_second_cluster(&node.config, &node.dir, &stored, node.node_id()) {
-        node.addresses.distrust(Arc::clone(&stored));
+    if seeds::may_be_second_cluster(&node.config, &node.disk.dir, &stored, node.node_id()) {
+        node.membership.addresses.distrust(Arc::clone(&stored));
     }
-    survey.found.iter().for_each(|(&peer, addr)| node.addresses.found(&stored, peer, addr));
+    survey.found.iter().for_each(|(&peer, addr)| node.membership.addresses.found(&stored, peer, addr));
     survey.acknowledged.iter().for_each(|acknowledged| node.check_acknowledged(acknowledged));
     Ok(node)
 }
@@ -165,57 +158,32 @@ fn assemble(
     let Opened { dir, identity, lineage, registry, wal, engine } = opened;
     let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
     let map = MapCell::default();
-    let identity = Arc::new(identity.map_or_else(OnceLock::new, OnceLock::from));
-    let addresses = Arc::new(Addresses::new(map.clone(), Arc::clone(&identity), lineage.clone()));
-    let peers = Peers::new(Arc::clone(&addresses) as _, channel, tasks.clone(), stop.clone());
+    let membership = Membership::new(&map, identity, lineage, tls);
+    let peers = Peers::new(Arc::clone(&membership.addresses) as _, channel, tasks.clone(), stop.clone());
     let groups = Groups::new(&config, wal.clone(), Arc::clone(&engine) as _, Arc::clone(&peers))
         .map_err(RunError::Config)?;
     if registry.has_had_leases() {
         groups.keep_earlier_promises();
     }
+    let (pacer, reserve, clock) = groups.shared();
+    let (full, free_bytes, trend) = Default::default();
     Ok(Arc::new(Node {
+        disk: Disk { dir, registry, wal, engine, reserve, full, free_bytes, trend },
+        membership,
+        admission: Admission::new(&config, pacer),
+        reports: Arc::default(),
+        control: Control::new(&config, &map),
         cache: Arc::new(Cache::new(config.effective_cache_bytes())),
-        catalog: CatalogMachine::new(map.clone()),
-        observed: Mutex::new(
-            Observed::new(config.raft.suspect_after, config.raft.down_after)
-                .with_disk_free_bytes_min(config.limits.disk_free_bytes_min)
-                .with_leader_zones(config.placement.leader_zones.clone()),
-        ),
-        traffic: Arc::new(Traffic::new(&config.limits)),
-        engine,
-        requests: Semaphore::new(config.limits.requests_max),
         config,
-        tls,
-        dir,
-        registry,
-        identity,
-        lineage,
-        lost_writes: CancellationToken::new(),
-        addresses,
-        unreachable: Mutex::default(),
-        advertised: OnceLock::new(),
-        forwarder: OnceLock::new(),
         map,
+        clock,
         groups,
-        peers,
-        wal,
         shards: ArcSwap::default(),
+        reconciling: tokio::sync::Mutex::default(),
+        peers,
+        forwarder: OnceLock::new(),
         tasks,
         stop,
-        leaving: AtomicBool::new(false),
-        ready: AtomicBool::new(false),
-        behind: Mutex::default(),
-        disk_full: AtomicBool::new(false),
-        disk_free_bytes: AtomicU64::new(0),
-        disk_trend: Mutex::default(),
-        proposed_bytes: AtomicU64::new(0),
-        meta_term: AtomicU64::new(0),
-        newer_map: tokio::sync::watch::Sender::new(None),
-        creating: AtomicBool::new(false),
-        initialising: tokio::sync::Mutex::default(),
-        operating: tokio::sync::Mutex::default(),
-        admitting: Arc::default(),
-        reconciling: tokio::sync::Mutex::default(),
     }))
 }
 
@@ -375,19 +343,21 @@ fn choose_engine(
 
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.
 pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result<(), RunError> {
-    let fail = |detail: String| RunError::DataDir(node.dir.error(detail));
-    node.engine.set_format(node.map.get().wire().format);
+    let fail = |detail: String| RunError::DataDir(node.disk.dir.error(detail));
+    node.disk.engine.set_format(node.map.get().wire().format);
     node.groups.receiver.set_format(node.map.get().wire().format);
-    let logged = node.wal.groups();
+    let logged = node.disk.wal.groups();
     // Finish interrupted removals.
-    for &replica in logged.iter().filter(|&&replica| node.registry.standing(replica) == Standing::Removed) {
+    for &replica in
+        logged.iter().filter(|&&replica| node.disk.registry.standing(replica) == Standing::Removed)
+    {
         node.groups.forget_log(replica).await.map_err(|error| fail(error.to_string()))?;
     }
-    for (replica, _) in node.registry.damaged() {
+    for (replica, _) in node.disk.registry.damaged() {
         // The only copy serves what it still can.
         let may_open = damage::is_only_copy(&node.map.get(), replica)
             && logged.contains(&replica)
-            && node.wal.group(replica).is_ok();
+            && node.disk.wal.group(replica).is_ok();
         if !may_open {
             node.groups.set_aside(replica).await;
         }

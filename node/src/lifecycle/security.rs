@@ -59,7 +59,7 @@ pub(super) async fn watch(node: &Arc<Node>) -> RunError {
             "insecure = true: anybody on this network can read and change everything"
         );
     }
-    if let Some(tls) = node.tls.clone() {
+    if let Some(tls) = node.membership.tls.clone() {
         node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(tls.watch()));
         let register = Box::pin(crate::background::certificates::run(Arc::clone(node)));
         node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(register));
@@ -67,7 +67,7 @@ pub(super) async fn watch(node: &Arc<Node>) -> RunError {
     let mut maps = node.map.watch();
     loop {
         let map = node.map.get();
-        if let Some(tls) = &node.tls {
+        if let Some(tls) = &node.membership.tls {
             tls.learn_revocations(&map);
         }
         if let Err(error) = check_exposure(&node.config, &map) {

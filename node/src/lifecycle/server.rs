@@ -115,7 +115,7 @@ pub(super) async fn listen(
         addr: if advertise.is_empty() { addr.to_string() } else { advertise.clone() },
         admin: admin_addr.to_string(),
     };
-    let _ = node.advertised.set(advertised.clone());
+    let _ = node.membership.advertised.set(advertised.clone());
     let mut opening = Box::pin(open_stored(node, progress));
     match tokio::time::timeout(UNANSWERED_MAX, &mut opening).await {
         Ok(opened) => opened?,
@@ -129,10 +129,10 @@ pub(super) async fn listen(
     admin.hand_to(node);
     let runtime =
         Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
-    node.dir.keep_runtime(&runtime)?;
+    node.disk.dir.keep_runtime(&runtime)?;
     tracing::info!(%addr, admin = %admin_addr, "listening");
     node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_proto::metrics::recorder::upkeep()));
-    if let Some(tls) = node.tls.clone() {
+    if let Some(tls) = node.membership.tls.clone() {
         return Ok(grpc_with_tls(node, listener, tls));
     }
     Ok(Box::pin(grpc(node, for_trusted(node), listener.incoming())))
@@ -146,8 +146,13 @@ fn grpc_with_tls(node: &Arc<Node>, listener: Listener, tls: Arc<Credentials>) ->
     };
     let ((trusted, serving), (refused, refusing)) = (start(for_trusted(node)), start(for_refused()));
     let servers = Servers { trusted, refused };
-    let accepting =
-        security::accept(listener, tls, node.config.requires_tls(), Arc::clone(node.certificates()), servers);
+    let accepting = security::accept(
+        listener,
+        tls,
+        node.config.requires_tls(),
+        Arc::clone(&node.membership.certificates),
+        servers,
+    );
     // A stop does not wait for refused connections.
     let others = node.stop.clone().run_until_cancelled_owned(futures::future::join(accepting, refusing));
     Box::pin(async { tokio::join!(serving, others).0 })

@@ -60,7 +60,7 @@ async fn transfer_all(node: &Arc<Node>) {
 /// Ends every task and makes the data durable.
 pub(super) async fn stop(node: &Arc<Node>) {
     node.stop.cancel();
-    node.dir.keeper().stop_retrying();
+    node.disk.dir.keeper().stop_retrying();
     node.groups.shutdown().await;
     node.tasks.close();
     if tokio::time::timeout(DRAIN_MAX, node.tasks.wait()).await.is_err() {
@@ -75,10 +75,10 @@ pub(super) async fn stop(node: &Arc<Node>) {
                 tracing::warn!(group = %group.group, %error, "failed to flush the storage engine; the next start replays the log");
             }
         }
-        stopped.wal.close();
+        stopped.disk.wal.close();
     });
     if let Err(error) = flushing.await {
         tracing::warn!(%error, "the final flush failed");
     }
-    node.dir.forget_runtime();
+    node.disk.dir.forget_runtime();
 }

@@ -97,10 +97,10 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         },
         error = super::security::watch(node) => return error,
         refusal = peer_watch::run(shared()) => refusal,
-        () = node.reports().given_up.cancelled() => {
-            return node.dir.error(crate::fencing::GIVEN_UP.to_owned()).into();
+        () = node.membership.given_up.cancelled() => {
+            return node.disk.dir.error(crate::fencing::GIVEN_UP.to_owned()).into();
         }
-        () = node.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
+        () = node.membership.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
     };
-    node.dir.error(refusal.to_string()).into()
+    node.disk.dir.error(refusal.to_string()).into()
 }

@@ -86,14 +86,14 @@ pub(crate) fn record(
 
 impl Node {
     pub(crate) fn record_damage(&self, replica: ReplicaId, damage: &str) {
-        if let Err(error) = record(&self.dir, &self.registry, &self.map.get(), replica, damage) {
+        if let Err(error) = record(&self.disk.dir, &self.disk.registry, &self.map.get(), replica, damage) {
             tracing::warn!(%replica, %error, "failed to record damage; a restart will have to find it again");
         }
     }
 
     /// Whether the replica cannot serve, and has to be replaced if the map still lists it.
     pub(crate) fn has_lost(&self, replica: ReplicaId) -> bool {
-        self.groups.is_set_aside(replica) || self.registry.standing(replica) == Standing::Removed
+        self.groups.is_set_aside(replica) || self.disk.registry.standing(replica) == Standing::Removed
     }
 
     /// [`Self::open`], except that a replica which turns out to be damaged is set aside.
@@ -147,7 +147,7 @@ impl Node {
         record: &Damaged,
     ) -> Result<(), String> {
         let map = self.map.get();
-        let is_newer = match self.registry.standing(replica) {
+        let is_newer = match self.disk.registry.standing(replica) {
             Standing::Held { epoch } => map.epoch() > epoch,
             Standing::New | Standing::Removed => map.epoch() > 0,
         };
@@ -155,7 +155,7 @@ impl Node {
             return Ok(());
         }
         let _reconciling = self.reconciling.lock().await;
-        self.registry.removed(&self.dir, replica).map_err(|error| error.to_string())?;
+        self.disk.registry.removed(&self.disk.dir, replica).map_err(|error| error.to_string())?;
         tracing::info!(%replica, "a damaged replica has been replaced; deleting it");
         self.groups.delete(replica).await.map_err(|error| error.to_string())
     }

@@ -14,7 +14,7 @@ use crate::store::{ConvertibleEngine, Engine as _, SpaceId};
 impl Node {
     /// `None` for an engine that the node was given, as in the simulation.
     pub(crate) fn engines(&self) -> Option<Arc<ConvertibleEngine>> {
-        Arc::clone(&self.engine).convertible()
+        Arc::clone(&self.disk.engine).convertible()
     }
 
     /// sled for as long as the node uses it at all, because its limits apply until then.
@@ -49,6 +49,8 @@ impl Node {
     pub(crate) fn adopt_engine(&self, engine: wire::StorageEngine) -> Result<(), DataDirError> {
         let kind = EngineKind::from_wire(engine).filter(|_| self.config.engine_setting().is_none());
         let Some((kind, engines)) = kind.zip(self.engines()) else { return Ok(()) };
-        engines.adopt(kind, self.dir.keeper()).map_err(|error| self.dir.error(format!("engine: {error}")))
+        engines
+            .adopt(kind, self.disk.dir.keeper())
+            .map_err(|error| self.disk.dir.error(format!("engine: {error}")))
     }
 }

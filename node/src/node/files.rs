@@ -25,7 +25,7 @@ const CLOSE_MAX: Duration = Duration::from_secs(10);
 impl Node {
     fn check_files(&self) -> Result<(), String> {
         // A flush into a deleted file proves nothing, and a copy must not take the last of the disk.
-        if self.disk_full.load(Ordering::Relaxed) || self.dir.keeper().lacks_files() {
+        if self.disk.full.load(Ordering::Relaxed) || self.disk.dir.keeper().lacks_files() {
             return Err("its disk is full, or has lost files".to_owned());
         }
         Ok(())
@@ -46,7 +46,8 @@ impl Node {
         }));
         let working = crate::blocking::run(move || work(&pace));
         while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
-            let next_burst = self.pacer().rest_after(worked, self.traffic.is_serving()).await;
+            let next_burst =
+                self.admission.pacer.rest_after(worked, self.admission.traffic.is_serving()).await;
             let _ = go_on.send(next_burst);
         }
         drop(rests);
@@ -59,9 +60,9 @@ impl Node {
     pub(crate) async fn purge_replica_files(&self, group: &Group) -> Result<bool, String> {
         self.check_files()?;
         let generation = group.state.space();
-        let engine = Arc::clone(&self.engine);
+        let engine = Arc::clone(&self.disk.engine);
         let id = SpaceId { replica: group.replica, generation: generation.number };
-        let keep_free = self.reserve().bytes();
+        let keep_free = self.disk.reserve.bytes();
         let purging = self.paced(move |pace| {
             generation.space.flush().inspect_err(|error| {
                 // A later fsync could succeed although this one has lost data.
@@ -83,13 +84,13 @@ impl Node {
     pub(crate) async fn purge_other_files(&self) -> Result<(), String> {
         self.check_files()?;
         // A damaged replica's files may be the last copy of its shard, so they must not be removed (I17).
-        if let Some((replica, _)) = self.registry.damaged().first() {
+        if let Some((replica, _)) = self.disk.registry.damaged().first() {
             return Err(format!("replica {replica} is damaged, and must be replaced first"));
         }
         self.drop_abandoned_spaces().await?;
         self.clear_leftovers().await?;
         // The log comes last. The records of a replica that was being removed are dead only once the check has passed.
-        let log = self.dir.path().join("log");
+        let log = self.disk.dir.path().join("log");
         let held = self.paced(move |_| OldFiles::hold(&log)).await?;
         self.retire_log_files().await?;
         self.paced(move |pace| held.free(pace)).await?;
@@ -99,8 +100,8 @@ impl Node {
     /// Removes the damaged files that were moved aside. Then fails if the engine or the log still holds anything that
     /// belongs to no running replica, because no rewrite has cleaned that.
     async fn clear_leftovers(&self) -> Result<(), String> {
-        let engine = Arc::clone(&self.engine);
-        let dir = self.dir.path().to_owned();
+        let engine = Arc::clone(&self.disk.engine);
+        let dir = self.disk.dir.path().to_owned();
         let listing = crate::blocking::run(move || -> Result<_, StoreError> {
             remove_moved_aside(&dir)?;
             // The spaces are listed first. In the other order, both lists would miss a space that became trash in between.
@@ -112,7 +113,7 @@ impl Node {
         let (spaces, leftover) = listed.map_err(|error| error.to_string())?;
         let generation = |replica| self.groups.replica(replica).map(|group| group.state.space().number);
         let unused = spaces.into_iter().find(|id| generation(id.replica) != Some(id.generation));
-        let stopped = || self.wal.groups().into_iter().find(|&replica| generation(replica).is_none());
+        let stopped = || self.disk.wal.groups().into_iter().find(|&replica| generation(replica).is_none());
         if let Some(replica) = unused.map(|id| id.replica).or_else(stopped) {
             return Err(format!("replica {replica} is being opened, replaced or removed"));
         }
@@ -121,19 +122,19 @@ impl Node {
 
     /// Repeats the removals of spaces that have failed.
     async fn drop_abandoned_spaces(&self) -> Result<(), String> {
-        let engine = Arc::clone(&self.engine);
+        let engine = Arc::clone(&self.disk.engine);
         let listed = crate::blocking::run(move || engine.spaces()).await;
         let mut spaces = listed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let logged = self.wal.groups();
+        let logged = self.disk.wal.groups();
         spaces.retain(|id| match self.groups.replica(id.replica) {
             Some(group) => group.state.has_abandoned(id.generation),
             None => {
-                self.registry.standing(id.replica) == Standing::Removed
+                self.disk.registry.standing(id.replica) == Standing::Removed
                     && !logged.contains(&id.replica)
                     && !self.groups.is_set_aside(id.replica)
             }
         });
-        let engine = Arc::clone(&self.engine);
+        let engine = Arc::clone(&self.disk.engine);
         let dropping = move || spaces.into_iter().try_for_each(|id| engine.drop_space(id));
         let dropped = crate::blocking::run(dropping).await.map_err(|error| error.to_string())?;
         dropped.map_err(|error| error.to_string())
@@ -143,7 +144,7 @@ impl Node {
     /// file can still be read for as long as the file is open.
     async fn close_deleted_files(&self) -> Result<(), String> {
         let list = || {
-            let dir = self.dir.path().to_owned();
+            let dir = self.disk.dir.path().to_owned();
             crate::blocking::run(move || deleted_but_open(&dir))
         };
         let deadline = Instant::now() + CLOSE_MAX;
@@ -163,12 +164,12 @@ impl Node {
     async fn retire_log_files(&self) -> Result<(), String> {
         // The new segment, and one more for the records that are copied before a file is freed.
         let needed = 2 * self.config.log.segment_bytes;
-        let retirement = self.wal.retire_files();
+        let retirement = self.disk.wal.retire_files();
         loop {
             if let Some(outcome) = retirement.poll() {
                 return outcome.map_err(|error| error.to_string());
             }
-            if crate::disk::free_bytes(self.dir.path()).is_ok_and(|free| free < needed) {
+            if crate::disk::free_bytes(self.disk.dir.path()).is_ok_and(|free| free < needed) {
                 return Err(format!("its log needs {} MiB of free disk space", needed.div_ceil(1 << 20)));
             }
             self.stop.run_until_cancelled(tokio::time::sleep(LOG_POLL)).await.ok_or("it is stopping")?;
@@ -202,7 +203,7 @@ mod tests {
     async fn a_deleted_file_holds_a_purge_back_until_it_is_closed() {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let [data, _output] = ["log/old", "output"].map(|name| {
-            let path = alone.node.dir.path().join(name);
+            let path = alone.node.disk.dir.path().join(name);
             let file = File::create(&path).unwrap();
             fs::remove_file(path).unwrap();
             file
@@ -224,10 +225,10 @@ mod tests {
         let abandoned = group.state.stage().unwrap().0;
         group.state.unstage(abandoned).unwrap();
         // As if the removal had failed.
-        node.engine.open_space(id(abandoned)).unwrap();
+        node.disk.engine.open_space(id(abandoned)).unwrap();
         let arriving = group.state.stage().unwrap().0;
         node.drop_abandoned_spaces().await.unwrap();
-        let left = BTreeSet::from_iter(node.engine.spaces().unwrap());
+        let left = BTreeSet::from_iter(node.disk.engine.spaces().unwrap());
         assert_eq!(left, BTreeSet::from([id(group.state.space().number), id(arriving)]));
         alone.end().await;
     }

@@ -26,10 +26,12 @@ impl Node {
                 self.groups.set_aside(running.replica).await;
             }
         }
-        for replica in self.registry.held() {
-            if self.groups.is_set_aside(replica) && !self.registry.is_damaged(replica) && !is_wanted(replica)
+        for replica in self.disk.registry.held() {
+            if self.groups.is_set_aside(replica)
+                && !self.disk.registry.is_damaged(replica)
+                && !is_wanted(replica)
             {
-                self.registry.removed(&self.dir, replica).map_err(|error| error.to_string())?;
+                self.disk.registry.removed(&self.disk.dir, replica).map_err(|error| error.to_string())?;
                 self.groups.delete(replica).await.map_err(|error| error.to_string())?;
             }
         }

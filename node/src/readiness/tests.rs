@@ -19,7 +19,7 @@ async fn node() -> Alone {
         config.raft.down_after = Duration::from_secs(60);
     })
     .await;
-    alone.node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+    alone.node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
     alone.node.open(GroupId(2), EMPTY, None, 1).await.unwrap();
     // The node's timers do not run here.
     alone.shard.group.elect_if_silent(Duration::MAX, Duration::ZERO, false).await;
@@ -30,7 +30,7 @@ async fn node() -> Alone {
 fn assign(node: &Node, replica: ReplicaId, role: ReplicaRole, is_admitted: bool) {
     let replica = wire::ReplicaInfo { id: replica.get(), node: 1, role: role.into() };
     let shard = wire::ShardInfo { id: 0, first: 0, last: u64::MAX, epoch: 1, replicas: vec![replica] };
-    let version = if is_admitted { node.version() } else { String::new() };
+    let version = if is_admitted { node.membership.version() } else { String::new() };
     let nodes = vec![wire::NodeInfo { id: 1, version, ..Default::default() }];
     let map = wire::ClusterMap {
         epoch: node.map.get().epoch() + 1,
@@ -53,8 +53,8 @@ async fn reporting<T>(node: &Arc<Node>, work: impl Future<Output = T>) -> T {
 /// The whole minutes until the node is ready, or 5 if it is not ready by then.
 async fn minutes(node: &Arc<Node>, meanwhile: impl Future<Output = ()>) -> u64 {
     let (began, limit) = (Instant::now(), Duration::from_secs(300));
-    node.has_caught_up().store(false, Ordering::Relaxed);
-    node.reports().told_caught_up.store(false, Ordering::Relaxed);
+    node.membership.has_caught_up.store(false, Ordering::Relaxed);
+    node.reports.told_caught_up.store(false, Ordering::Relaxed);
     let both = async {
         tokio::join!(catch_up(Arc::clone(node)), meanwhile);
         tokio::time::sleep(MOMENT).await;
@@ -73,7 +73,7 @@ async fn the_meta_leader_knows_that_a_ready_node_has_caught_up() {
         tokio::time::sleep(MOMENT).await;
     }
     assign(node, LED, ReplicaRole::Voter, true);
-    let seems_behind = || node.observed.lock().latest(NodeId(1)).unwrap().catching_up;
+    let seems_behind = || node.control.observed.lock().latest(NodeId(1)).unwrap().catching_up;
     reporting(node, async {
         tokio::time::sleep(MOMENT).await;
         assert!(seems_behind());

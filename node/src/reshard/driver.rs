@@ -80,7 +80,7 @@ pub(super) struct Driver<'a> {
 impl Driver<'_> {
     pub async fn run(&self) {
         let operation = self.reshard.operation;
-        self.node.observed.lock().forget_waits(operation);
+        self.node.control.observed.lock().forget_waits(operation);
         let action = match self.next_action().await {
             Ok(action) => action,
             // It was cancelled, and its sources have noticed first.
@@ -146,6 +146,7 @@ impl Driver<'_> {
         timeout(switch_max, self.switch(&mut streams, &mut indexed)).await.map_err(|_| {
             let cause = self
                 .node
+                .control
                 .observed
                 .lock()
                 .waiting(self.reshard.operation, 0)
@@ -162,18 +163,18 @@ impl Driver<'_> {
     /// Copies until little is left. Stored records are paced, but the journal has to outrun the writes.
     async fn catch_up(&self, streams: &mut [Stream], journal: &Journal<'_>) -> Result<()> {
         let operation = self.reshard.operation;
-        self.node.observed.lock().forget_copy_lag(operation);
+        self.node.control.observed.lock().forget_copy_lag(operation);
         loop {
             let round = Instant::now();
             let follows: Vec<_> = streams.iter_mut().map(|stream| self.follow(stream, journal)).collect();
             let short = try_join_all(follows).await?.into_iter().all(|short| short);
             // A page is read and proposed by two calls, each of which needs a quorum. A stream may need two pages.
             let trips = u32::try_from(streams.len() * 8).unwrap_or(u32::MAX);
-            let lag = self.node.observed.lock().copy_lag(operation);
+            let lag = self.node.control.observed.lock().copy_lag(operation);
             let extra = lag.map_or(Duration::ZERO, |lag| (lag.stalled / 2).min(STALLED_ROUND_MAX));
             let round_max = self.node.peers.round_trips.extend(LAST_ROUND_MAX, trips) + extra;
             if (short || round.elapsed() < round_max) && !self.is_paused() {
-                self.node.observed.lock().forget_copy_lag(operation);
+                self.node.control.observed.lock().forget_copy_lag(operation);
                 return Ok(());
             }
         }
@@ -191,12 +192,12 @@ impl Driver<'_> {
         loop {
             while self.is_paused() {
                 ahead = None;
-                self.node.observed.lock().forget_copy_lag(self.reshard.operation);
+                self.node.control.observed.lock().forget_copy_lag(self.reshard.operation);
                 self.check_disks()?;
                 sleep(PAUSED_POLL).await;
             }
             let started = Instant::now();
-            let wanted = size.within(step).min(self.node.pacer().piece());
+            let wanted = size.within(step).min(self.node.admission.pacer.piece());
             let mut read = match ahead.take() {
                 Some(read) => read,
                 None => self.read_page(stream, stream.cursor.clone(), wanted).await?,
@@ -230,7 +231,11 @@ impl Driver<'_> {
             stream.through = read.index;
         }
         let left = read.index.saturating_sub(if read.caught_up { stream.through } else { reached });
-        self.node.observed.lock().note_copy_lag(self.reshard.operation, (stream.source, stream.target), left);
+        self.node.control.observed.lock().note_copy_lag(
+            self.reshard.operation,
+            (stream.source, stream.target),
+            left,
+        );
     }
 
     /// Waits after a page of stored records. The copy gives way to the requests of this node and of the one that has
@@ -242,9 +247,9 @@ impl Driver<'_> {
         read: &wire::ReshardReply,
         journal: &Journal<'_>,
     ) -> Allowance {
-        let pacer = self.node.pacer();
+        let pacer = &self.node.admission.pacer;
         let allowance = pacer.note_work_with(read.share_percent, read.has_requests);
-        let is_filling = journal.is_filling(&self.node.observed.lock());
+        let is_filling = journal.is_filling(&self.node.control.observed.lock());
         if is_filling {
             pacer.wait_at_full_rate(bytes).await;
             return Allowance { share: 1.0, ..allowance };
@@ -255,7 +260,7 @@ impl Driver<'_> {
     }
 
     fn is_paused(&self) -> bool {
-        self.node.catalog.operation_state(self.reshard.operation) == Some(OperationState::Paused)
+        self.node.control.catalog.operation_state(self.reshard.operation) == Some(OperationState::Paused)
     }
 
     /// Returns when all sources can be sealed. Sealing one while another cannot follow would stop it in vain.
@@ -392,7 +397,7 @@ impl Driver<'_> {
 
     /// The sources may gain replicas or be repaired meanwhile, but the targets keep those that they started with.
     fn check_redundancy(&self) -> Result<()> {
-        let (map, observed) = (self.node.map.get(), self.node.observed.lock());
+        let (map, observed) = (self.node.map.get(), self.node.control.observed.lock());
         let mut sources = self.reshard.sources.iter().filter_map(|source| map.shard(ShardId(source.id)));
         let checked = sources.try_for_each(|source| {
             self.reshard
@@ -404,7 +409,7 @@ impl Driver<'_> {
         // A change of the replica count promises nothing until it ends, and it waits for the new shards.
         let changes_count = |it: &wire::Operation| it.kind() == OperationKind::Replicas && is_open(it);
         match checked {
-            Err(_) if self.node.catalog.catalog().operations.iter().any(changes_count) => Ok(()),
+            Err(_) if self.node.control.catalog.catalog().operations.iter().any(changes_count) => Ok(()),
             checked => checked,
         }
     }
@@ -412,12 +417,12 @@ impl Driver<'_> {
     /// Waiting would keep the copy, and with it the disk full.
     fn check_disks(&self) -> Result<()> {
         let map = self.node.map.get();
-        room::check_disks(map.wire(), &self.node.observed.lock(), &self.reshard.targets)
+        room::check_disks(map.wire(), &self.node.control.observed.lock(), &self.reshard.targets)
     }
 
     /// Nothing repairs a target, and its nodes cannot be drained while it waits.
     fn check_targets(&self, failing: u32) -> Result<()> {
-        let observed = self.node.observed.lock();
+        let observed = self.node.control.observed.lock();
         // Any replica with a seed can become the first leader.
         if self.reshard.local {
             return seeds::check_installed(self.reshard, &observed);
@@ -438,7 +443,7 @@ impl Driver<'_> {
     }
 
     fn report_wait(&self, cause: Option<String>) {
-        self.node.observed.lock().waits(self.reshard.operation, 0, cause);
+        self.node.control.observed.lock().waits(self.reshard.operation, 0, cause);
     }
 }
 
@@ -446,7 +451,7 @@ fn journal_of<'a>(node: &Node, map: &wire::ClusterMap, sources: &'a [wire::Shard
     let limits = &node.config.limits;
     Journal::new(
         map,
-        &node.observed.lock(),
+        &node.control.observed.lock(),
         sources,
         limits.disk_free_bytes_min,
         limits.changes_held_bytes_max,
@@ -471,7 +476,7 @@ mod tests {
             let started = Instant::now();
             sleep(step).await;
             let replicas = vec![wire::ReplicaReport { applied_index, ..Default::default() }];
-            node.observed.lock().report(wire::NodeReport { node: 1, replicas, ..Default::default() });
+            node.control.observed.lock().report(wire::NodeReport { node: 1, replicas, ..Default::default() });
             let read = wire::ReshardReply { share_percent, ..Default::default() };
             driver.pace(started, 0, &read, &journal).await;
             assert_eq!(started.elapsed() >= step * 2, idles, "{applied_index} entries, {share_percent}%");
@@ -485,7 +490,7 @@ mod tests {
         let replicas = vec![wire::ReplicaInfo { node: 1, ..Default::default() }];
         let targets = vec![wire::ShardInfo { id: 1, replicas, ..Default::default() }];
         let reshard = wire::Reshard { targets, ..Default::default() };
-        alone.node.observed.lock().report(wire::NodeReport {
+        alone.node.control.observed.lock().report(wire::NodeReport {
             node: 1,
             disk_full: true,
             ..Default::default()

@@ -52,7 +52,7 @@ async fn call(node: &Arc<Node>, request: wire::ReshardRequest) -> Result<wire::R
     let (map, shard) = (node.map.get(), ShardId(request.shard));
     let info = map.shard(shard).or_else(|| map.wire().all_targets().find(|info| info.id == shard.get()));
     let local = node.shard(shard).and_then(|local| local.group.leader_node());
-    let leader = local.or_else(|| node.observed.lock().leader(shard));
+    let leader = local.or_else(|| node.control.observed.lock().leader(shard));
     let reply =
         call_leader(Instant::now(), |_| candidates(info, leader), |to| send(node, to, request.clone()));
     let reply = Box::pin(reply).await.and_then(|mut reply| reply.fault.take().map_or(Ok(reply), Err));

@@ -196,7 +196,7 @@ impl<'a> Pass<'a> {
                 self.source.machine.checkpoints.give_up_if(|_, seeds| seeds.checkpoint == self.index);
             }
         }
-        self.node.reports().send_now.notify_one();
+        self.node.reports.send_now.notify_one();
     }
 
     /// Returns once the catalog has chosen the seeds that it has written to `staged`.
@@ -218,7 +218,7 @@ impl<'a> Pass<'a> {
         let hashes: Vec<Bytes> = seeded.iter().map(|seeded| seeded.hash.clone()).collect();
         let own = wire::Seeds { checkpoint: self.index, hashes: hashes.clone() };
         self.source.machine.checkpoints.note(self.index, other_bytes, hashes);
-        self.node.reports().send_now.notify_one();
+        self.node.reports.send_now.notify_one();
         while !self.running_is(|running| running.seeds.as_deref() == Some(&own)) {
             self.check()?;
             sleep(POLL).await;
@@ -259,11 +259,11 @@ impl<'a> Pass<'a> {
         loop {
             self.check()?;
             // On a full disk it keeps what it has, so that the meta leader can tell whether that is the cause.
-            if self.running_is(|running| running.paused) || self.node.disk_full.load(Ordering::Relaxed) {
+            if self.running_is(|running| running.paused) || self.node.disk.full.load(Ordering::Relaxed) {
                 sleep(CLEAN_EVERY).await;
                 continue;
             }
-            let (started, wanted) = (Instant::now(), self.node.pacer().piece().min(STEP_BYTES_MAX));
+            let (started, wanted) = (Instant::now(), self.node.admission.pacer.piece().min(STEP_BYTES_MAX));
             let (stepped, read) = blocking(move || work.step(wanted).map(|read| (work, read))).await?;
             work = stepped;
             let Some(read) = read else { return Ok(work) };
@@ -282,7 +282,7 @@ impl<'a> Pass<'a> {
 
     /// Waits after a step. The pass gives way to requests until their writes have filled a quarter of the journal.
     async fn pace(&self, started: Instant, bytes: usize) {
-        let pacer = self.node.pacer();
+        let pacer = &self.node.admission.pacer;
         if is_journal_filling(&self.source) {
             return pacer.wait_at_full_rate(bytes).await;
         }

@@ -22,9 +22,9 @@ pub(crate) async fn split_for(node: &Arc<Node>, incoming_bytes: u64) -> Result<w
     };
     let term = meta.view().term;
     hear_all(node, term, Duration::MAX).await;
-    let catalog = node.catalog.catalog();
+    let catalog = node.control.catalog.catalog();
     let Some(map) = &catalog.map else { return Err(Fault::not_leader(None)) };
-    let split = due(map, &node.observed.lock(), &node.config.placement, incoming_bytes);
+    let split = due(map, &node.control.observed.lock(), &node.config.placement, incoming_bytes);
     let Some(Split { shard, local_targets }) = split else {
         return Ok(wire::CatalogReply { epoch: map.epoch, ..Default::default() });
     };

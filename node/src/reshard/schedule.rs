@@ -101,7 +101,7 @@ async fn forget_replaced(node: &Arc<Node>) {
 }
 
 fn is_superseded(node: &Node, map: &wire::ClusterMap, done: &wire::Reshard) -> bool {
-    reshard::is_superseded(map, &node.observed.lock(), done)
+    reshard::is_superseded(map, &node.control.observed.lock(), done)
 }
 
 /// A split that has been due without a break.
@@ -125,15 +125,16 @@ async fn start_due(node: &Arc<Node>) {
             let refused = before.get(&(shard, cause as u8)).and_then(|own| own.refused.as_ref());
             refused.is_some_and(|(at, _)| at.elapsed() < REFUSED_FOR)
         };
-        let catalog = node.catalog.shared();
-        let all = queue::of(&catalog, &node.observed.lock(), &node.config.placement, now_ms(), is_refused);
+        let catalog = node.control.catalog.shared();
+        let all =
+            queue::of(&catalog, &node.control.observed.lock(), &node.config.placement, now_ms(), is_refused);
         let mut held = BTreeMap::new();
         for Due { shard, cause, turn } in all {
             let Some(cause) = cause else {
                 match turn {
                     Turn::Now(start) => {
                         tracing::info!(shards = ?start.sources, "starting a split or merge again");
-                        let _one_at_a_time = node.operating.lock().await;
+                        let _one_at_a_time = node.control.operating.lock().await;
                         record(node, catalog_change(0, Action::Start(start))).await;
                     }
                     Turn::Held(why) => drop(held.insert(shard, why)),
@@ -155,7 +156,7 @@ async fn start_due(node: &Arc<Node>) {
             }
             watched.insert((shard, cause as u8), own);
         }
-        node.observed.lock().stalls.note_held(held);
+        node.control.observed.lock().stalls.note_held(held);
     }
 }
 
@@ -170,7 +171,7 @@ fn has_lasted(node: &Node, shard: u32, cause: Cause, watched: &mut Watched) -> b
 }
 
 async fn split(node: &Arc<Node>, shard: u32, cause: Cause, watched: &mut Watched) {
-    let _one_at_a_time = node.operating.lock().await;
+    let _one_at_a_time = node.control.operating.lock().await;
     match plan(node, wire::StartReshard { shard, ..Default::default() }, Some(cause)).await {
         Ok(start) => {
             tracing::info!(shard, ?cause, "splitting a shard automatically");
@@ -203,12 +204,16 @@ pub async fn plan(
     let (map, id) = (node.map.get(), wanted.shard);
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
     Feature::Resharding.check_nodes(map.wire())?;
-    let mut start = reshard::start(map.wire(), &node.observed.lock(), shard, wanted.merge)?;
+    let mut start = reshard::start(map.wire(), &node.control.observed.lock(), shard, wanted.merge)?;
     start.asked = cause.is_none();
     // An operator who asks for a split gets two halves.
     if start.local_targets > 0 && cause.is_some() {
-        start.local_targets =
-            reshard::seeds::targets_needed(map.wire(), &node.observed.lock(), &node.config.placement, shard);
+        start.local_targets = reshard::seeds::targets_needed(
+            map.wire(),
+            &node.control.observed.lock(),
+            &node.config.placement,
+            shard,
+        );
     }
     // No large or hot id is a reason to leave nodes idle.
     if !wanted.merge && !wanted.force && cause != Some(Cause::IdleNodes) {

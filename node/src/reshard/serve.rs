@@ -183,7 +183,7 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     let (reply, _) = reading.await?;
     check(&leader.machine().header(), wanted.id)?;
     // The source's requests arrive here, and the meta leader may see none of them.
-    let allowance = leader.node().pacer().note_work();
+    let allowance = leader.node().admission.pacer.note_work();
     Ok(wire::ReshardReply {
         share_percent: allowance.percent(),
         has_requests: allowance.has_requests,
@@ -219,7 +219,7 @@ async fn inspect(node: &Node, leader: &Leader) -> Result<wire::ReshardReply, Fau
     let in_time = move || Instant::now() < until;
     let (large_id, _) = read(leader, move |storage| source::large_id(&storage.space, bytes, in_time)).await?;
     let large_id = large_id.filter(|_| bytes > SMALL_BYTES_MAX.min(node.config.placement.split_bytes));
-    let hot_id = node.traffic.hot_keys.dominant_id(leader.id().get(), Instant::now());
+    let hot_id = node.admission.traffic.hot_keys.dominant_id(leader.id().get(), Instant::now());
     Ok(wire::ReshardReply {
         large_id: large_id.unwrap_or_default(),
         hot_id: hot_id.unwrap_or_default(),

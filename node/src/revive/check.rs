@@ -143,10 +143,10 @@ async fn retry_step(node: &Arc<Node>, shard: u32, wanted: revival_step::Check) -
         map.shard(ShardId(shard))?;
         match call(node, &map, shard, Call::Check(wanted.clone())).await {
             Ok(reply) => {
-                node.reports().revival_waits.lock().take_if(|_| has_failed);
+                node.reports.revival_waits.lock().take_if(|_| has_failed);
                 return Some(reply.check.unwrap_or_default());
             }
-            Err(cause) => *node.reports().revival_waits.lock() = Some(cause),
+            Err(cause) => *node.reports.revival_waits.lock() = Some(cause),
         }
         has_failed = true;
         sleep(RETRY).await;
@@ -209,7 +209,7 @@ pub(super) async fn step(leader: &Leader, wanted: revival_step::Check) -> Result
         let keys: Vec<_> = suspects.into_iter().map(|(key, _)| key).collect();
         duplicates = Box::pin(claim_values(leader, &info, &keys)).await?;
     }
-    leader.node().pacer().idle_after(started).await;
+    leader.node().admission.pacer.idle_after(started).await;
     Ok(Check { next, duplicates })
 }
 

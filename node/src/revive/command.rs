@@ -53,7 +53,7 @@ async fn decide(node: &Arc<Node>, request: &wire::ReviveRequest) -> Result<Reviv
     if !nodes.iter().all(|&id| map.is_lost(NodeId(id))) {
         hear_all(node, term, Duration::MAX).await;
         let map = node.map.get();
-        let shards = lost_shards(map.wire(), &node.observed.lock(), nodes).map_err(Stop::Refused)?;
+        let shards = lost_shards(map.wire(), &node.control.observed.lock(), nodes).map_err(Stop::Refused)?;
         let preview = preview(node, &map, nodes, &shards).await?;
         if request.validate_only {
             return Ok(preview);
@@ -79,13 +79,13 @@ async fn decide(node: &Arc<Node>, request: &wire::ReviveRequest) -> Result<Reviv
         tracing::warn!(shards = ?empty, "discarding shards that have no intact replica");
         record(node, Start { nodes: nodes.clone(), shards: empty, allow_empty: true }).await?;
     }
-    let mut report = report::current(&node.catalog.catalog());
+    let mut report = report::current(&node.control.catalog.catalog());
     if !request.nodes.iter().any(|id| report.nodes.contains(id)) {
         return Err(Stop::Refused(
             "an earlier revival has removed these nodes; only the last report is kept".into(),
         ));
     }
-    report.waits = node.reports().revival_waits.lock().clone();
+    report.waits = node.reports.revival_waits.lock().clone();
     if !request.validate_only && report.state == "done" && !report.conflicts.is_empty() {
         let deadline = Instant::now() + node.peers.round_trips.extend(REPEAT_MAX, 2);
         Box::pin(check::repeat(node, &mut report, deadline)).await;
@@ -102,7 +102,7 @@ async fn record(node: &Arc<Node>, start: Start) -> Result<(), Stop> {
     }
     crash::reached("revival-started");
     // It may have waited for just this.
-    *node.reports().revival_waits.lock() = None;
+    *node.reports.revival_waits.lock() = None;
     Ok(())
 }
 
@@ -121,7 +121,7 @@ async fn preview(node: &Arc<Node>, map: &ClusterMap, nodes: &[u64], new: &[u32])
     if let Some(&id) = found.responding.first() {
         return Err(Stop::Refused(responds(id)));
     }
-    let observed = node.observed.lock();
+    let observed = node.control.observed.lock();
     let mut empty = shards.iter().filter(|&&id| best(&found.survivors, id).is_none());
     if let Some(why) = empty.find_map(|&id| older_copy(map.wire(), &observed, id, nodes)) {
         return Err(Stop::Refused(why));

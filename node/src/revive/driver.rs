@@ -46,7 +46,7 @@ pub(crate) async fn run(node: Arc<Node>) {
                 () = outdated => {}
                 () = Box::pin(advance(&node, reviving)) => {}
             }
-            *node.reports().revival_waits.lock() = None;
+            *node.reports.revival_waits.lock() = None;
         }
     };
     node.stop.run_until_cancelled(Box::pin(rounds)).await;
@@ -67,7 +67,7 @@ async fn advance(node: &Arc<Node>, reviving: &wire::Reviving) {
             Ok(action) => break action,
             Err(cause) => {
                 // Under the lock, because the command clears the cause after it has changed the revival.
-                let mut waits = node.reports().revival_waits.lock();
+                let mut waits = node.reports.revival_waits.lock();
                 *waits = (node.map.get().wire().reviving() == Some(reviving)).then_some(cause);
             }
         }
@@ -85,14 +85,15 @@ async fn advance(node: &Arc<Node>, reviving: &wire::Reviving) {
 async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
     let shards: Vec<u32> = map.wire().lost_shards().map(|lost| lost.id).collect();
     let found = survey::take(node, map, &shards, &[]).await?;
-    let choice = next_choice(map.wire(), &node.observed.lock(), &found.survivors, found.highest_position)?;
+    let choice =
+        next_choice(map.wire(), &node.control.observed.lock(), &found.survivors, found.highest_position)?;
     if let Some(choice) = choice {
         return Ok(Action::Choose(choice));
     }
     if !found.waits.is_empty() {
         return Err(found.waits);
     }
-    let mut report = report::current(&node.catalog.catalog());
+    let mut report = report::current(&node.control.catalog.catalog());
     settle::run(node, map, &mut report).await?;
     crash::reached("revival-settled");
     tracing::info!(
@@ -107,7 +108,7 @@ async fn revive(node: &Arc<Node>, map: &ClusterMap) -> Result<Action> {
 /// Checks the indexes, and returns the end of the revival with its final report.
 async fn end(node: &Arc<Node>) -> Action {
     let conflicts = check::run(node).await;
-    let mut report = report::current(&node.catalog.catalog());
+    let mut report = report::current(&node.control.catalog.catalog());
     // That pass has not seen an earlier revival's conflicts outside the revived ranges.
     Box::pin(check::repeat(node, &mut report, Instant::now() + REPEAT_MAX)).await;
     report.conflicts.extend(conflicts);

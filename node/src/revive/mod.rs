@@ -87,7 +87,7 @@ async fn call(
     wanted: Call,
 ) -> Result<wire::RevivalStepReply> {
     let info = map.shard(ShardId(shard)).or_else(|| map.wire().successors().find(|info| info.id == shard));
-    let leader = node.observed.lock().leader(ShardId(shard));
+    let leader = node.control.observed.lock().leader(ShardId(shard));
     let step = wire::RevivalStep { epoch: map.epoch(), shard, call: Some(wanted) };
     let reply = call_leader(
         Instant::now(),

@@ -30,8 +30,8 @@ pub(super) struct Stored {
 impl Stored {
     /// The node must have the replica's log.
     pub fn open(node: &Node, replica: ReplicaId) -> Result<Self, StoreError> {
-        let log = node.wal.group(replica).map_err(|error| unreadable(replica, &error))?;
-        let space = node.engine.open_space(SpaceId { replica, generation: log.state().generation })?;
+        let log = node.disk.wal.group(replica).map_err(|error| unreadable(replica, &error))?;
+        let space = node.disk.engine.open_space(SpaceId { replica, generation: log.state().generation })?;
         let applied = stored::applied(&*space)?.applied.map(|id| (id.term, id.index));
         let next = applied.map_or(0, |(_, index)| index + 1);
         // Otherwise a snapshot has just replaced the log.
@@ -49,7 +49,7 @@ impl Stored {
     /// What it holds with its log. The result is kept, because a long log may outlast the call that asks.
     pub fn holdings(&self, node: &Node) -> Result<Holdings, StoreError> {
         let (replica, inputs) = (self.log.replica(), (self.unapplied.start, self.committed, self.last));
-        let mut known = node.reports().survivors.lock();
+        let mut known = node.reports.survivors.lock();
         if let Some(&(_, holdings)) = known.get(&replica).filter(|(own, _)| *own == inputs) {
             return Ok(holdings);
         }

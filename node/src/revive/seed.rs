@@ -27,13 +27,13 @@ pub(crate) async fn run(node: Arc<Node>) {
             let due: Vec<_> = unseeded(&node, &map).collect();
             for lost in &due {
                 let failure = Box::pin(install(&node, &map, lost, &room_min)).await.err();
-                let before = std::mem::replace(&mut *node.reports().seed_failure.lock(), failure.clone());
+                let before = std::mem::replace(&mut *node.reports.seed_failure.lock(), failure.clone());
                 if let Some(reason) = failure.filter(|reason| before.as_ref() != Some(reason)) {
                     tracing::warn!(shard = lost.id, reason, "failed to copy a lost shard; retrying");
                 }
             }
             if map.wire().reviving().is_none()
-                && let Some(mut known) = node.reports().survivors.try_lock()
+                && let Some(mut known) = node.reports.survivors.try_lock()
             {
                 known.clear();
             }
@@ -51,7 +51,7 @@ pub(crate) async fn run(node: Arc<Node>) {
 /// Why a successor on this node has no data yet.
 pub(super) fn waits(node: &Node, map: &ClusterMap) -> Option<String> {
     let shard = unseeded(node, map).next()?.id;
-    let failure = node.reports().seed_failure.lock().clone();
+    let failure = node.reports.seed_failure.lock().clone();
     Some(format!("copying shard {shard}{}", failure.map(|why| format!(" fails: {why}")).unwrap_or_default()))
 }
 
@@ -77,7 +77,7 @@ async fn install(
     else {
         return Ok(());
     };
-    if node.registry.is_damaged(ReplicaId(survivor.replica)) {
+    if node.disk.registry.is_damaged(ReplicaId(survivor.replica)) {
         return Err("its replica is damaged".to_owned());
     }
     // Its log continues that of the survivor, whose indexes are part of the data.
@@ -129,7 +129,7 @@ fn copy<'a>(
     let stored = Stored::open(node, ReplicaId(survivor.replica))?;
     let header = stored.holdings(node)?.header;
     let reserve = node.config.limits.disk_free_bytes_min;
-    let spare = node.disk_free_bytes.load(Ordering::Relaxed).saturating_sub(reserve);
+    let spare = node.disk.free_bytes.load(Ordering::Relaxed).saturating_sub(reserve);
     // The least that any engine needs. The header does not count index rows.
     let needed = shard_count::copy_bytes(header.document_bytes, header.documents, true)
         .saturating_add(header.changes_bytes)
@@ -139,7 +139,7 @@ fn copy<'a>(
         return Err(failed(&needs_room(survivor.node, needed.saturating_add(reserve))));
     }
     let check = || {
-        if node.disk_full.load(Ordering::Relaxed) {
+        if node.disk.full.load(Ordering::Relaxed) {
             return Err(failed("the disk is full; it needs room for a copy of the shard"));
         }
         let is_needed = node.map.get().is_target(successor) && !node.stop.is_cancelled();
@@ -151,7 +151,7 @@ fn copy<'a>(
         let (key, value) = record?;
         table.push(key, value).map_err(|error| failed(&error.to_string()))?;
         if table.is_full() {
-            if node.disk_full.load(Ordering::Relaxed) {
+            if node.disk.full.load(Ordering::Relaxed) {
                 room_min.store(spare.saturating_add(spare / 4), Ordering::Relaxed);
             }
             check()?;

@@ -68,7 +68,7 @@ async fn read_healthy(node: &Arc<Node>, shard: u32, wanted: revival_step::Histor
         let map = node.map.get();
         match Box::pin(read(node, &map, shard, wanted.clone())).await {
             Ok((history, commands)) => return (shard, (History { complete: true, ..history }, commands)),
-            Err(cause) => *node.reports().revival_waits.lock() = Some(cause),
+            Err(cause) => *node.reports.revival_waits.lock() = Some(cause),
         }
         sleep(RETRY).await;
     }

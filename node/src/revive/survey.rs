@@ -33,8 +33,9 @@ pub(super) async fn take(
 ) -> super::Result<Survey> {
     let groups = shards.iter().filter_map(|&id| map.shard(ShardId(id))).chain(map.wire().successors());
     let needed: Vec<u64> = groups.flat_map(|info| &info.replicas).map(|replica| replica.node).collect();
-    let is_asked =
-        |id: &u64| !lost.contains(id) && (needed.contains(id) || node.observed.lock().is_up(NodeId(*id)));
+    let is_asked = |id: &u64| {
+        !lost.contains(id) && (needed.contains(id) || node.control.observed.lock().is_up(NodeId(*id)))
+    };
     let members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
     let asked: Vec<u64> = members.map(|info| info.id).filter(is_asked).collect();
     let wanted = revival_step::Survey { shards: shards.to_vec(), nodes: lost.to_vec() };
@@ -102,7 +103,7 @@ async fn survivor(
             return Err(Fault::new(FaultCode::NotFresh, format!("{replica} has not left its group yet")));
         }
     }
-    if node.registry.is_damaged(replica) || !node.wal.groups().contains(&replica) {
+    if node.disk.registry.is_damaged(replica) || !node.disk.wal.groups().contains(&replica) {
         return Ok(None);
     }
     let (own, was_target) = (Arc::clone(node), map.was_target(shard));

@@ -94,7 +94,7 @@ async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate)
     revoked.revoked_ms = now_ms();
     // The catalog may drop a revocation that has expired, so it must outlast every renewal, also one on its way here.
     let key = token::Digest::try_from(&*revoked.key_sha256).unwrap_or_default();
-    let newest_ms = node.certificates().lock().newest(&key).map_or(0, |newest| newest.not_after_ms);
+    let newest_ms = node.membership.certificates.lock().newest(&key).map_or(0, |newest| newest.not_after_ms);
     revoked.expires_ms = revoked.expires_ms.max(newest_ms).max(revoked.revoked_ms + RENEWAL_MS);
     if !std::mem::take(&mut revoked.spare_nodes) {
         return Ok(());

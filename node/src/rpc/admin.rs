@@ -64,18 +64,19 @@ pub(crate) fn start_obstacle(progress: &Progress) -> String {
 
 /// Why a running node is not ready.
 pub(crate) fn obstacle(node: &Node) -> Option<String> {
-    let obstacle =
-        if node.leaving.load(Ordering::Relaxed) || node.reports().router_drains.load(Ordering::Relaxed) {
-            "the node is leaving"
-        } else if node.identity.get().is_none() {
-            "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
-        } else if !node.ready.load(Ordering::Relaxed) {
-            "the node is starting"
-        } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {
-            return Some(why);
-        } else {
-            return readiness::obstacle(node);
-        };
+    let obstacle = if node.membership.leaving.load(Ordering::Relaxed)
+        || node.reports.router_drains.load(Ordering::Relaxed)
+    {
+        "the node is leaving"
+    } else if node.membership.identity.get().is_none() {
+        "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
+    } else if !node.membership.ready.load(Ordering::Relaxed) {
+        "the node is starting"
+    } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {
+        return Some(why);
+    } else {
+        return readiness::obstacle(node);
+    };
     Some(obstacle.to_owned())
 }
 

@@ -98,7 +98,7 @@ impl BackupService {
         match call {
             None => Ok(done(())),
             Some(Call::Time(_)) => {
-                let number = self.node.clock().confirmed_ms().unwrap_or(0);
+                let number = self.node.clock.confirmed_ms().unwrap_or(0);
                 Ok(wire::BackupReply { number, ..Default::default() })
             }
             Some(Call::Catalog(change)) => {
@@ -175,7 +175,7 @@ impl BackupService {
             Some(Call::InPlaceRestores(_)) => {
                 let reply = self.ask_meta_leader(|| 0).await?;
                 Ok(wire::BackupReply {
-                    in_place_restores: self.node.catalog.shared().in_place_restores.clone(),
+                    in_place_restores: self.node.control.catalog.shared().in_place_restores.clone(),
                     ..reply
                 })
             }
@@ -230,7 +230,7 @@ impl BackupService {
     async fn paced<T>(&self, step: impl Future<Output = T>) -> T {
         let started = Instant::now();
         let result = step.await;
-        self.node.pacer().idle_after(started).await;
+        self.node.admission.pacer.idle_after(started).await;
         result
     }
 
@@ -243,7 +243,7 @@ impl BackupService {
     }
 
     async fn propose(&self, change: Change, deadline: Instant) -> Result<wire::BackupReply, Fault> {
-        if let Some(reason) = self.node.catalog_lacks_space() {
+        if let Some(reason) = self.node.disk.catalog_lacks_space() {
             return Err(Fault::new(FaultCode::DiskFull, reason));
         }
         let reply =

@@ -22,7 +22,7 @@ pub(crate) struct CertificatesService(pub(crate) Arc<Node>);
 impl wire::certificates_server::Certificates for CertificatesService {
     async fn exchange(&self, request: Request<wire::KnownCertificates>) -> Reply<wire::KnownCertificates> {
         merge(&self.0, request.into_inner());
-        let own = self.0.certificates().lock().to_wire();
+        let own = self.0.membership.certificates.lock().to_wire();
         Ok(Response::new(own))
     }
 
@@ -32,7 +32,7 @@ impl wire::certificates_server::Certificates for CertificatesService {
             offer(node, &renewal);
         }
         let (map, time_ms) = (node.map.get(), agreed_ms(node));
-        let mut register = node.certificates().lock();
+        let mut register = node.membership.certificates.lock();
         let renewable =
             time_ms.map(|now_ms| register.renewable(&map, now_ms).certificates).unwrap_or_default();
         let members = map.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed);
@@ -56,9 +56,9 @@ impl wire::renewals_server::Renewals for CertificatesService {
         let (node, request) = (&self.0, request.into_inner());
         let key = Digest::try_from(&*request.key_sha256)
             .map_err(|_| Status::invalid_argument("the key's digest has a wrong length"))?;
-        let revoked = node.tls.as_ref().is_some_and(|tls| tls.is_revoked(&key));
+        let revoked = node.membership.tls.as_ref().is_some_and(|tls| tls.is_revoked(&key));
         let clock_ms = token::now_ms();
-        let mut register = node.certificates().lock();
+        let mut register = node.membership.certificates.lock();
         register.note_asking(&key, request.clock_ms, clock_ms);
         // Whoever has a leaked key could otherwise fetch a certificate that was renewed by hand.
         let is_offered = node.config.renew_certificates && !revoked;

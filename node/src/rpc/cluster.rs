@@ -37,7 +37,7 @@ pub(super) fn meta_status(error: &MetaError) -> Status {
 
 impl ClusterService {
     pub(super) async fn propose(&self, change: Change) -> Result<wire::CatalogReply, Status> {
-        if let Some(reason) = self.0.catalog_lacks_space() {
+        if let Some(reason) = self.0.disk.catalog_lacks_space() {
             return Err(Status::resource_exhausted(reason));
         }
         let command = wire::CatalogCommand { change: Some(change) };
@@ -57,8 +57,9 @@ impl wire::cluster_server::Cluster for ClusterService {
         let (node, request) = (&self.0, request.into_inner());
         let (requires_tls, exposed) = (node.config.requires_tls(), node.config.is_exposed());
         if !request.asking.is_empty() {
-            let cluster_id = node.identity.get().map(|identity| identity.cluster_id.clone());
-            let own = node.advertised.get().filter(|_| node.creating.load(Ordering::SeqCst));
+            let cluster_id = node.membership.identity.get().map(|identity| identity.cluster_id.clone());
+            let own =
+                node.membership.advertised.get().filter(|_| node.control.creating.load(Ordering::SeqCst));
             return Ok(Response::new(wire::InitReply {
                 cluster_id: cluster_id.unwrap_or_default(),
                 creating: own.map(|own| own.addr.clone()).unwrap_or_default(),
@@ -66,6 +67,7 @@ impl wire::cluster_server::Cluster for ClusterService {
                 requires_tls,
                 exposed,
                 key_sha256: node
+                    .membership
                     .tls
                     .as_ref()
                     .map(|tls| tls.current().key().to_vec())
@@ -122,7 +124,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         });
         let mut response = Response::<Self::WatchStream>::new(Box::pin(updates));
         // The watcher checks this, so that it never adopts the map of a copied cluster.
-        self.0.addresses.signed(Headers::default()).write(response.metadata_mut());
+        self.0.membership.addresses.signed(Headers::default()).write(response.metadata_mut());
         Ok(response)
     }
 
@@ -233,7 +235,7 @@ impl wire::cluster_server::Cluster for ClusterService {
             return Err(Status::invalid_argument("this version does not support the call"));
         };
         let reads = matches!(call, Call::Get(_) | Call::Rebalance(wire::Rebalance { validate_only: true }));
-        if let Some(reason) = node.catalog_lacks_space().filter(|_| !reads) {
+        if let Some(reason) = node.disk.catalog_lacks_space().filter(|_| !reads) {
             return Err(Status::resource_exhausted(reason));
         }
         let plan_reshard = move |wanted| crate::reshard::schedule::plan(node, wanted, None);
@@ -312,7 +314,7 @@ impl Watching {
             .collect();
         // One node's clock is no better than the watcher's own.
         let members = now.nodes().iter().filter(|info| info.state() != wire::NodeState::Removed).count();
-        update.time_ms = self.node.clock().confirmed_ms().filter(|_| members > 1);
+        update.time_ms = self.node.clock.confirmed_ms().filter(|_| members > 1);
         Some(update)
     }
 }
@@ -343,7 +345,7 @@ mod tests {
             let request = wire::WatchRequest { epoch, cluster_id, format };
             service.watch(headers.request(request)).await.unwrap().into_inner().map(Result::unwrap)
         };
-        let lineage: &Lineage = &alone.node.lineage;
+        let lineage: &Lineage = &alone.node.membership.lineage;
         let signed = || Headers::default().sent_by(NodeId(2), lineage);
         for headers in [Headers::default(), signed()] {
             assert_eq!(watch(headers, 4).await.next().await.unwrap().full.as_ref(), Some(map(5).wire()));

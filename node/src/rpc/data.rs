@@ -87,7 +87,7 @@ impl DataService {
         let (sender, outbox) = Outbox::new();
         node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(Arc::clone(&outbox).watch()));
         node.tasks.spawn(receive(Arc::clone(node), Arc::clone(&self.relay), requests, sender, origin));
-        let (traffic, reports) = (Arc::clone(&node.traffic), Arc::clone(node.reports()));
+        let (traffic, reports) = (Arc::clone(&node.admission.traffic), Arc::clone(&node.reports));
         let router = reports.router.get().filter(|_| !reports.router_drains.load(Ordering::Relaxed));
         let router_url = router.and_then(|router| router.url.clone());
         let mut announced = router_url.is_some();
@@ -256,7 +256,7 @@ async fn serve_unbatched<'a>(
         Work::Detached(detached) => return Box::pin(detached.answer(node)).await,
     };
     reordering.delay_request().await;
-    let permit = node.requests.try_acquire().ok();
+    let permit = node.admission.requests.try_acquire().ok();
     let call = request.call;
     // Steps need no permit, because their coordinators hold one. Nodes full of coordinators would otherwise refuse
     // each other for ever.
@@ -293,7 +293,7 @@ impl Served {
     }
 
     fn read(node: &Node, epoch: u64, arrived: Instant, items: Vec<wire::ReadItem>, index: u64) -> Self {
-        node.answered(false, arrived.elapsed());
+        node.admission.answered(false, arrived.elapsed());
         Self::new(Answer::Read(wire::ReadReply { items }), epoch, index)
     }
 
@@ -474,11 +474,13 @@ async fn serve_here(
     match result {
         Ok((answer, index)) => {
             match &answer {
-                Answer::Read(_) => node.answered(false, arrived.elapsed()),
+                Answer::Read(_) => node.admission.answered(false, arrived.elapsed()),
                 // An index build must not give way to its own steps.
                 Answer::Write(_) if caller == borough_proto::exchange::caller::NODE => {}
-                Answer::Write(_) => node.answered(true, arrived.elapsed()),
-                Answer::Scan(_) | Answer::IndexScan(_) => node.pacer().answered_query(arrived.elapsed()),
+                Answer::Write(_) => node.admission.answered(true, arrived.elapsed()),
+                Answer::Scan(_) | Answer::IndexScan(_) => {
+                    node.admission.pacer.answered_query(arrived.elapsed())
+                }
                 Answer::Subscription(_) | Answer::Fault(_) => {}
             }
             Served::new(answer, epoch, index)

@@ -20,8 +20,9 @@ impl Interceptor for Fence {
     fn call(&mut self, request: Request<()>) -> Result<Request<()>, Status> {
         let node = &self.0;
         if fencing::is_enabled() {
-            let identity = node.identity.get().map(|identity| (identity.cluster_id.as_str(), identity.node));
-            check_recipient(request.metadata(), identity, &node.lineage)?;
+            let identity =
+                node.membership.identity.get().map(|identity| (identity.cluster_id.as_str(), identity.node));
+            check_recipient(request.metadata(), identity, &node.membership.lineage)?;
             check_sender(request.metadata(), &node.map.get())?;
         }
         Ok(request)
@@ -39,23 +40,23 @@ pub(super) async fn sender_superseded(node: &Node, metadata: &MetadataMap) {
 pub(super) fn answer_probe(node: &Node, probe: &wire::Probe) -> wire::ProbeReply {
     let mut reply = wire::ProbeReply {
         node: node.node_id().get(),
-        runs: node.lineage.to_string(),
-        leaving: node.leaving.load(Ordering::Relaxed),
+        runs: node.membership.lineage.to_string(),
+        leaving: node.membership.leaving.load(Ordering::Relaxed),
         ..Default::default()
     };
-    if node.identity.get().is_none_or(|identity| identity.cluster_id != probe.cluster_id) {
+    if node.membership.identity.get().is_none_or(|identity| identity.cluster_id != probe.cluster_id) {
         return reply;
     }
     let asking = NodeId(probe.node);
     reply.recorded_run =
         Run::recorded(&node.map.get(), asking).map(|run| run.to_string()).unwrap_or_default();
     reply.lost = node.map.get().is_lost(asking);
-    reply.hints = node.addresses.hints();
+    reply.hints = node.membership.addresses.hints();
     if probe.addr.is_empty() {
         reply.acknowledged =
             node.groups.all().iter().filter_map(|group| group.acknowledged_by(asking)).collect();
     } else {
-        node.addresses.claimed(asking, &probe.addr);
+        node.membership.addresses.claimed(asking, &probe.addr);
     }
     reply
 }

@@ -25,7 +25,7 @@ pub fn page(node: &Node) -> String {
     storage(node);
     subscriptions(node);
     limits(node);
-    recorder::page(Process::Node, &node.map.get(), || node.traffic.admission.publish())
+    recorder::page(Process::Node, &node.map.get(), || node.admission.traffic.shedding.publish())
 }
 
 /// The page of a node that is opening its data directory.
@@ -47,7 +47,7 @@ fn start(progress: Option<&StartProgress>) {
 fn cluster(node: &Node) {
     let leads = health::leads_meta(node);
     gauge!("borough_meta_leader").set(u8::from(leads));
-    let catalog = node.catalog.shared();
+    let catalog = node.control.catalog.shared();
     let details = if leads { conditions::status(node, &catalog) } else { Default::default() };
     let (status, raised) = (details.base, details.conditions.unwrap_or_default());
     for &kind in Kind::ALL {
@@ -70,8 +70,11 @@ fn cluster(node: &Node) {
         let count = open.flat_map(|operation| &operation.moves).filter(|item| item.step() == step).count();
         gauge!("borough_cluster_moves", "state" => state).set(count as f64);
     }
-    let usage =
-        catalog.map.iter().filter(|_| leads).flat_map(|map| crate::quotas::usage(map, &node.observed.lock()));
+    let usage = catalog
+        .map
+        .iter()
+        .filter(|_| leads)
+        .flat_map(|map| crate::quotas::usage(map, &node.control.observed.lock()));
     let fullest = usage.map(|(_, max_bytes, bytes)| bytes as f64 / max_bytes as f64).fold(0.0, f64::max);
     gauge!("borough_cluster_quota_used_ratio").set(fullest);
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
@@ -112,10 +115,10 @@ fn replicas(node: &Node) {
     gauge!("borough_leaders").set(groups.iter().filter(|group| group.is_leader()).count() as f64);
     let leaderless = health::leaderless(node).iter().filter_map(|group| group.shard()).count();
     gauge!("borough_replicas_leaderless").set(leaderless as f64);
-    gauge!("borough_replicas_damaged").set(node.registry.damaged().len() as f64);
+    gauge!("borough_replicas_damaged").set(node.disk.registry.damaged().len() as f64);
     let behind = crate::readiness::voters_behind(node).len();
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
-    gauge!("borough_snapshot_rate_share").set(node.pacer().share());
+    gauge!("borough_snapshot_rate_share").set(node.admission.pacer.share());
     let shards = node.shards.load();
     let led = node.led_shards().into_iter().map(|shard| shard.machine.header());
     let (documents, bytes) =
@@ -153,24 +156,24 @@ fn storage(node: &Node) {
     gauge!("borough_cache_entries").set(node.cache.entries() as f64);
     counter!("borough_cache_hits_total").absolute(node.cache.hits());
     counter!("borough_cache_misses_total").absolute(node.cache.misses());
-    counter!("borough_log_written_bytes_total").absolute(node.wal.stats().bytes_written);
-    gauge!("borough_log_disk_bytes").set(node.wal.disk_bytes() as f64);
-    gauge!("borough_disk_free_bytes").set(node.disk_free_bytes.load(Relaxed) as f64);
-    gauge!("borough_disk_full").set(u8::from(node.disk_full.load(Relaxed)));
-    if let Ok(bytes) = node.engine.disk_bytes() {
+    counter!("borough_log_written_bytes_total").absolute(node.disk.wal.stats().bytes_written);
+    gauge!("borough_log_disk_bytes").set(node.disk.wal.disk_bytes() as f64);
+    gauge!("borough_disk_free_bytes").set(node.disk.free_bytes.load(Relaxed) as f64);
+    gauge!("borough_disk_full").set(u8::from(node.disk.full.load(Relaxed)));
+    if let Ok(bytes) = node.disk.engine.disk_bytes() {
         gauge!("borough_engine_disk_bytes").set(bytes as f64);
     }
 }
 
 fn limits(node: &Node) {
-    let (limits, proposed) = (&node.config.limits, node.proposed_bytes.load(Relaxed));
+    let (limits, proposed) = (&node.config.limits, node.admission.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
-    let budgets = || std::iter::once(node.memory()).chain(node.router_memory().get());
+    let budgets = || std::iter::once(node.admission.memory()).chain(node.admission.router_memory.get());
     let reserved: usize = budgets().map(|budget| budget.reserved().memory).sum();
     let budget: usize = budgets().map(|budget| budget.max().memory).sum();
     gauge!("borough_memory_reserved_bytes").set(reserved as f64);
     gauge!("borough_memory_budget_bytes").set(budget as f64);
-    let requests = limits.requests_max.saturating_sub(node.requests.available_permits());
+    let requests = limits.requests_max.saturating_sub(node.admission.requests.available_permits());
     let changes = node
         .shards
         .load()
@@ -185,7 +188,7 @@ fn limits(node: &Node) {
         ("changes_held", changes.unwrap_or(0), limits.changes().held_bytes_max),
         ("requests", requests as u64, limits.requests_max as u64),
         ("proposed_bytes", proposed, limits.proposed_bytes_max),
-        ("engine_buffer", node.engine.held_bytes(), limits.engine_buffer_bytes_max),
+        ("engine_buffer", node.disk.engine.held_bytes(), limits.engine_buffer_bytes_max),
     ] {
         gauge!("borough_limit_used_ratio", "limit" => limit).set(used as f64 / max as f64);
     }

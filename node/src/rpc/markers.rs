@@ -24,7 +24,7 @@ impl wire::markers_server::Markers for MarkersService {
         if !node.map.get().has(Feature::SummedHashes) {
             return Err(Status::failed_precondition("this needs data format 4"));
         }
-        if node.disk_full.load(Ordering::Relaxed) {
+        if node.disk.full.load(Ordering::Relaxed) {
             return Err(Status::resource_exhausted("the disk is full"));
         }
         let index = Box::pin(compare::mark(node, &group)).await.map_err(Status::unavailable)?;

@@ -61,9 +61,9 @@ impl wire::raft_server::Raft for RaftService {
         tasks.spawn(async move {
             let refused = match node.groups.voter(ReplicaId(header.to)) {
                 Some(group) if group.group.get() == header.group => {
-                    let reserve = node.reserve();
+                    let reserve = &node.disk.reserve;
                     let full =
-                        if reserve.takes_snapshot(group.group) { &reserve.low } else { &node.disk_full };
+                        if reserve.takes_snapshot(group.group) { &reserve.low } else { &node.disk.full };
                     let receiving =
                         node.groups.receiver.receive(&group, header, chunks, sender.clone(), full);
                     tokio::select! {
@@ -163,10 +163,12 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     let body = match node.groups.voter(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
             // Entries can use up the reserve between two periodic checks.
-            let free = || crate::disk::free_bytes(node.dir.path()).unwrap_or(0);
-            if node.disk_full.load(Ordering::Relaxed) && !node.reserve().follows(replica.group, free) {
+            let free = || crate::disk::free_bytes(node.disk.dir.path()).unwrap_or(0);
+            if node.disk.full.load(Ordering::Relaxed) && !node.disk.reserve.follows(replica.group, free) {
                 let limit = node.config.limits.disk_free_bytes_min;
-                replica.handle_on_full_disk(frame, || crate::raft::has_reserve(node.dir.path(), limit)).await
+                replica
+                    .handle_on_full_disk(frame, || crate::raft::has_reserve(node.disk.dir.path(), limit))
+                    .await
             } else {
                 replica.handle(frame).await
             }

@@ -25,7 +25,7 @@ impl wire::revivals_server::Revivals for RevivalsService {
         request: Request<wire::ReviveRequest>,
     ) -> Result<Response<wire::OperateReply>, Status> {
         let (node, request) = (&self.0, request.into_inner());
-        if let Some(reason) = node.catalog_lacks_space().filter(|_| !request.validate_only) {
+        if let Some(reason) = node.disk.catalog_lacks_space().filter(|_| !request.validate_only) {
             return Err(Status::resource_exhausted(reason));
         }
         if request.forwarded {

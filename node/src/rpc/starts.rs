@@ -23,7 +23,7 @@ impl wire::starts_server::Starts for StartsService {
         }
         let progress = serde_json::from_str(&report.progress)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        self.0.observed.lock().report_start(NodeId(report.node), progress);
+        self.0.control.observed.lock().report_start(NodeId(report.node), progress);
         let members = map.meta().into_iter().flat_map(|meta| &meta.replicas);
         let meta = members.filter_map(|member| Some(map.node(NodeId(member.node))?.addr.clone())).collect();
         Ok(Response::new(wire::StartReply { meta }))

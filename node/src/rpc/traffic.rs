@@ -44,12 +44,12 @@ impl wire::traffic_server::Traffic for TrafficService {
         Ok(Response::new(wire::DiagnoseReply {
             json: serde_json::to_string(&report).map_err(internal)?,
             clock_ms,
-            confirmed_time_ms: self.node.clock().confirmed_ms(),
+            confirmed_time_ms: self.node.clock.confirmed_ms(),
         }))
     }
 
     async fn hot_keys(&self, _: Request<wire::HotKeysRequest>) -> Reply<wire::HotKeysReply> {
-        let (traffic, now) = (Arc::clone(&self.node.traffic), Instant::now());
+        let (traffic, now) = (Arc::clone(&self.node.admission.traffic), Instant::now());
         let keys = blocking::run(move || traffic.hot_keys.hottest(now)).await.map_err(internal)?;
         Ok(Response::new(wire::HotKeysReply { keys }))
     }
@@ -57,7 +57,8 @@ impl wire::traffic_server::Traffic for TrafficService {
     async fn claim_refresh(&self, request: Request<wire::RefreshClaim>) -> Reply<wire::RefreshClaimReply> {
         let (node, claim) = (&self.node, request.into_inner());
         let leader = node.shard(ShardId(claim.shard)).and_then(|shard| shard.group.leader_node());
-        let granted = leader == Some(node.node_id()) && node.traffic.claim_refresh(claim.fingerprint);
+        let granted =
+            leader == Some(node.node_id()) && node.admission.traffic.claim_refresh(claim.fingerprint);
         Ok(Response::new(wire::RefreshClaimReply { granted, leader_node: leader.map_or(0, NodeId::get) }))
     }
 

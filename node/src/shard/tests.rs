@@ -64,7 +64,7 @@ impl Alone {
     pub async fn end(self) {
         self.node.stop.cancel();
         self.node.groups.shutdown().await;
-        self.node.wal.close();
+        self.node.disk.wal.close();
     }
 }
 
@@ -121,7 +121,7 @@ async fn partitions_are_measured_on_few_threads_and_never_wait_for_queries() {
         let measuring = alone.shard.index_scan(&scan, 1_000, Clock::Leader);
         tokio::time::timeout(Duration::from_secs(1), measuring).await.ok().map(|done| done.unwrap().0.count)
     };
-    let (pages, scans) = (&alone.node.scans().pages, alone.node.scans());
+    let (pages, scans) = (&alone.node.admission.scans.pages, &alone.node.admission.scans);
     let first_turns: Vec<_> = std::iter::from_fn(|| pages.try_acquire().ok()).collect();
     assert_eq!(size("small").await, None);
     drop(first_turns);

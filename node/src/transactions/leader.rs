@@ -193,9 +193,9 @@ impl Leader {
     }
 
     fn admit(&self, command: &wire::Command, cascades: &[wire::Op]) -> Result<(), Fault> {
-        let level = self.node.disk_level_of(self.shard.group.group);
+        let level = self.node.disk.level_of(self.shard.group.group);
         if level != wire::DiskLevel::Free && level > reserve::allowed_until(command) {
-            let lacks_files = self.node.dir.keeper().lacks_files();
+            let lacks_files = self.node.disk.dir.keeper().lacks_files();
             let why = if lacks_files { reserve::LACKS_FILES } else { reserve::refusal(level) };
             let fault = Fault::new(FaultCode::DiskFull, why);
             // No other node can accept the write until leadership moves.
@@ -205,7 +205,7 @@ impl Leader {
             return Err(participant::quiescing());
         }
         // A node time that is in doubt may step far forward, which would expire the new document at once.
-        if self.node.clock().in_doubt.load(Ordering::Acquire) && sets_ttl(command) {
+        if self.node.clock.in_doubt.load(Ordering::Acquire) && sets_ttl(command) {
             let why = "a TTL needs the time, and no majority of the nodes' clocks confirms it; start the other nodes, or correct the clocks";
             return Err(Fault { retry_after_ms: 1000, ..Fault::new(FaultCode::Busy, why) });
         }
@@ -459,7 +459,7 @@ struct ProposedBytes {
 
 impl ProposedBytes {
     fn take(node: &Arc<Node>, bytes: u64) -> Option<Self> {
-        let before = node.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
+        let before = node.admission.proposed_bytes.fetch_add(bytes, Ordering::AcqRel);
         let taken = Self { node: Arc::clone(node), bytes };
         // A command above the limit is admitted if it is the only one.
         let fits = before == 0 || before + bytes <= node.config.limits.proposed_bytes_max;
@@ -469,7 +469,7 @@ impl ProposedBytes {
 
 impl Drop for ProposedBytes {
     fn drop(&mut self) {
-        let before = self.node.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
+        let before = self.node.admission.proposed_bytes.fetch_sub(self.bytes, Ordering::AcqRel);
         assert!(before >= self.bytes, "{} of {before} proposed bytes are released", self.bytes);
     }
 }

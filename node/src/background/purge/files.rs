@@ -25,7 +25,7 @@ impl StageWork {
         task: u64,
     ) -> Result<NextPass, String> {
         // A flush needs space. A flush into a deleted file saves nothing, so the log must not be purged after it (I2).
-        if node.disk_level() >= DiskLevel::Low || node.dir.keeper().lacks_files() {
+        if node.disk.level() >= DiskLevel::Low || node.disk.dir.keeper().lacks_files() {
             return Err("its disk is full, or has lost files".to_owned());
         }
         let OwnReplicas { groups, incomplete } = own_replicas(node, map).await;
@@ -41,7 +41,7 @@ impl StageWork {
             }
             // A rewrite takes long. Meanwhile the report must not show what an earlier pass waited for.
             self.report.waits = first_wait.clone().unwrap_or_default();
-            *node.reports().purge.lock() = Some(self.report.clone());
+            *node.reports.purge.lock() = Some(self.report.clone());
             match node.purge_replica_files(group).await {
                 Ok(was_rewritten) => {
                     self.record_files_purged(node, group, was_rewritten);
@@ -137,7 +137,9 @@ fn check_in_service(map: &ClusterMap, group: &Group) -> Result<(), String> {
 fn follower_to_wait_for(node: &Node, group: &Group, progress: &ReplicaProgress) -> Option<NodeId> {
     let waits_for_unreachable = progress.age() < node.config.raft.down_after;
     let lacking = group.nodes_lacking(progress.barrier());
-    lacking.into_iter().find(|peer| waits_for_unreachable || !node.unreachable.lock().contains_key(peer))
+    lacking
+        .into_iter()
+        .find(|peer| waits_for_unreachable || !node.membership.unreachable.lock().contains_key(peer))
 }
 
 /// The replicas that this node must clean.
@@ -156,14 +158,15 @@ async fn own_replicas(node: &Node, map: &ClusterMap) -> OwnReplicas {
     let assigned: BTreeSet<u64> = all.filter(|it| it.node == node.node_id().get()).map(|it| it.id).collect();
     let mut groups = node.groups.all();
     let running: BTreeSet<u64> = groups.iter().map(|group| group.replica.get()).collect();
-    let incomplete = if let Some((replica, _)) = node.registry.damaged().first() {
+    let incomplete = if let Some((replica, _)) = node.disk.registry.damaged().first() {
         Some(format!("replica {replica} is damaged, and must be replaced first"))
     } else {
         let changing = assigned.symmetric_difference(&running).next();
         changing.map(|&id| format!("replica {} is being opened or removed", ReplicaId(id)))
     };
-    groups
-        .retain(|group| assigned.contains(&group.replica.get()) && !node.registry.is_damaged(group.replica));
+    groups.retain(|group| {
+        assigned.contains(&group.replica.get()) && !node.disk.registry.is_damaged(group.replica)
+    });
     // Each node begins with another replica, so that the replicas of one shard are rarely rewritten at the same time.
     let rank = map.nodes().iter().position(|info| info.id == node.node_id().get()).unwrap_or(0);
     let first = rank * groups.len() / map.nodes().len().max(1);

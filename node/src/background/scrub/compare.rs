@@ -40,7 +40,10 @@ pub(super) async fn lead(node: &Node, schedule: &Schedule) {
         groups.retain(|group| group.is_leader() && !tried.contains_key(&group.replica));
         let ages = groups.into_iter().map(|group| (schedule.hash_age(group.replica), group));
         let Some((age, group)) = ages.max_by_key(|(age, _)| *age) else { continue };
-        if age < period || !node.ready.load(Ordering::Relaxed) || node.disk_full.load(Ordering::Relaxed) {
+        if age < period
+            || !node.membership.ready.load(Ordering::Relaxed)
+            || node.disk.full.load(Ordering::Relaxed)
+        {
             continue;
         }
         if let Err(error) = mark(node, &group).await {

@@ -34,11 +34,11 @@ fn age(ms: u64) -> Duration {
 }
 
 fn read<T: serde::de::DeserializeOwned>(node: &Node, file: &str) -> Option<T> {
-    serde_json::from_slice(&node.dir.read(file).ok()??).ok()
+    serde_json::from_slice(&node.disk.dir.read(file).ok()??).ok()
 }
 
 fn write(node: &Node, file: &str, value: &impl serde::Serialize) {
-    if let Err(error) = node.dir.write(file, &serde_json::to_vec(value).unwrap_or_default()) {
+    if let Err(error) = node.disk.dir.write(file, &serde_json::to_vec(value).unwrap_or_default()) {
         tracing::warn!(%error, "failed to record the time of the scrub");
     }
 }
@@ -93,11 +93,10 @@ impl Schedule {
             let held: Vec<_> = node.groups.all().iter().map(|group| group.replica).collect();
             let oldest = held.iter().map(|&id| self.hash_age(id)).fold(self.pass_age(), Duration::max);
             metrics::gauge!("borough_scrub_age_seconds").set(oldest.as_secs_f64());
-            if period.is_zero() || !node.ready.load(Ordering::Relaxed) {
+            if period.is_zero() || !node.membership.ready.load(Ordering::Relaxed) {
                 continue;
             }
-            *node.reports().scrub_overdue_seconds.lock() =
-                (oldest > overdue_after).then_some(oldest.as_secs());
+            *node.reports.scrub_overdue_seconds.lock() = (oldest > overdue_after).then_some(oldest.as_secs());
             let is_news = |(id, &ms): (&u64, &u64)| {
                 recorded.get(id).map_or_else(|| age(ms) >= period.min(RECORD_NEW_AFTER), |&old| old != ms)
             };

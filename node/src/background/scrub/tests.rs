@@ -62,7 +62,7 @@ async fn an_interrupted_pass_continues_and_the_next_one_is_whole() {
     .await;
     let node = &alone.node;
     node.open(GroupId(2), ReplicaId(2), Some(NodeId(1)), 1).await.unwrap();
-    node.dir.write("scrubbed", b"1").unwrap();
+    node.disk.dir.write("scrubbed", b"1").unwrap();
     let after_a_start = || Box::pin(async move { pass(node, &Schedule::load(node)).await });
     let verified = || std::mem::take(&mut *engine.verified.lock());
 

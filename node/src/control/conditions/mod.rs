@@ -110,7 +110,7 @@ impl Facts<'_> {
 
 /// The status document with its conditions. Only the meta leader has the reports for it.
 pub(crate) fn status(node: &Node, catalog: &wire::Catalog) -> ClusterDetails {
-    document(catalog, &node.observed.lock(), &node.config, now_ms())
+    document(catalog, &node.control.observed.lock(), &node.config, now_ms())
 }
 
 /// [`status()`] for a periodic caller, which keeps `definitions`. It lacks `format4_definitions`.
@@ -119,7 +119,7 @@ pub(super) fn repeated_status(
     catalog: &wire::Catalog,
     definitions: &mut Definitions,
 ) -> ClusterDetails {
-    assemble(catalog, definitions, &node.observed.lock(), &node.config, now_ms())
+    assemble(catalog, definitions, &node.control.observed.lock(), &node.config, now_ms())
 }
 
 /// The status document with its conditions, as a pure function.

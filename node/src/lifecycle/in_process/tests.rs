@@ -37,7 +37,7 @@ fn local_calls_have_a_routers_rights_and_need_nothing_of_its_runtime() {
 
         let mut settings = ForwardSettings::default();
         local::enable(&mut settings.pool.channel, node);
-        let own = node.running().unwrap().node.advertised.get().unwrap().addr.clone();
+        let own = node.running().unwrap().node.membership.advertised.get().unwrap().addr.clone();
         let init = wire::InitRequest { shards: 1, replicas: 1, ..Default::default() };
         let refused = cluster_client(settings.pool.channel.lazy(&own).unwrap()).init(init.clone()).await;
         assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);

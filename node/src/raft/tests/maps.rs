@@ -26,7 +26,7 @@ async fn map_source(id: u64, join: &[String], tasks: &TaskTracker, stop: &Cancel
     let config = config(dir.path(), EngineKind::Sled, join);
     let node =
         lifecycle::build(config, DataDir::open(dir.path()).unwrap(), Environment::default()).await.unwrap();
-    node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(id) }).unwrap();
+    node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(id) }).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
@@ -76,7 +76,7 @@ fn a_node_whose_map_source_is_stale_asks_others() {
         // A node that is known to have a newer map is asked at once, wherever the map places the group.
         assert!(current.node.map.offer(map(3, addresses)));
         until("changes are followed", async || node.node.map.get().epoch() >= 3).await;
-        node.node.newer_map.send_replace(Some(NodeId(3)));
+        node.node.membership.newer_map.send_replace(Some(NodeId(3)));
         assert!(current.node.map.offer(map(4, addresses)));
         until("changes are followed", async || node.node.map.get().epoch() == 4).await;
 
@@ -86,7 +86,7 @@ fn a_node_whose_map_source_is_stale_asks_others() {
         let reporter = Arc::clone(&reminded.node);
         tasks.spawn(stop.clone().run_until_cancelled_owned(async move {
             while reporter.map.get().epoch() < 4 {
-                reporter.newer_map.send_replace(Some(NodeId(3)));
+                reporter.membership.newer_map.send_replace(Some(NodeId(3)));
                 tokio::task::yield_now().await;
             }
         }));
@@ -102,7 +102,7 @@ fn a_node_whose_map_source_is_stale_asks_others() {
         for told in [&node, &behind, &current, &reminded] {
             told.node.tasks.close();
             told.node.tasks.wait().await;
-            told.node.wal.close();
+            told.node.disk.wal.close();
         }
     }));
 }

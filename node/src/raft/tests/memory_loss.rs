@@ -49,7 +49,7 @@ fn map(epoch: u64, replica: Option<ReplicaId>) -> ClusterMap {
 async fn node(dir: &Path) -> Arc<Node> {
     let config = config(dir, EngineKind::Sled, &[]);
     let node = lifecycle::build(config, DataDir::open(dir).unwrap(), Environment::default()).await.unwrap();
-    node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+    node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
     node
 }
 
@@ -58,7 +58,7 @@ async fn end(node: &Node) {
     node.groups.shutdown().await;
     node.tasks.close();
     node.tasks.wait().await;
-    node.wal.close();
+    node.disk.wal.close();
 }
 
 #[test]
@@ -98,7 +98,7 @@ fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_purged() {
         };
         for purged in [None, Some((1, 5))] {
             let first = start().await.unwrap();
-            let log = first.wal.group(REPLICA).unwrap();
+            let log = first.disk.wal.group(REPLICA).unwrap();
             let (sender, done) = tokio::sync::oneshot::channel();
             log.set_generation(0, Vec::new(), purged, Box::new(move |result| sender.send(result).unwrap()));
             done.await.unwrap().unwrap();
@@ -124,7 +124,7 @@ fn only_a_newer_map_removes_a_replica_and_it_stays_removed() {
         node.reconcile(&map(4, None)).await.unwrap();
         node.reconcile(&map(5, None)).await.unwrap();
         assert!(held(), "an older map says nothing about the replica");
-        assert_eq!(node.registry.standing(REPLICA), Standing::Held { epoch: 5 });
+        assert_eq!(node.disk.registry.standing(REPLICA), Standing::Held { epoch: 5 });
         node.reconcile(&map(6, None)).await.unwrap();
         assert!(!held());
         node.reconcile(&map(5, Some(REPLICA))).await.unwrap();
@@ -139,13 +139,13 @@ fn a_removal_that_was_interrupted_is_finished_by_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
         let first = node(dir.path()).await;
         first.reconcile(&map(5, Some(REPLICA))).await.unwrap();
-        first.registry.removed(&first.dir, REPLICA).unwrap();
+        first.disk.registry.removed(&first.disk.dir, REPLICA).unwrap();
         end(&first).await;
         drop(first);
         let again = node(dir.path()).await;
         lifecycle::open_stored(&again, &crate::Progress::default()).await.unwrap();
         assert!(again.groups.replica(REPLICA).is_none());
-        assert_eq!(again.wal.groups(), []);
+        assert_eq!(again.disk.wal.groups(), []);
         assert_eq!(generations(dir.path()), [""; 0], "its space is gone");
         end(&again).await;
     }));
@@ -165,11 +165,11 @@ fn a_follower_that_opens_assumes_a_promise_only_once_its_directory_has_had_lease
             let environment = Environment { engine: Some(engine), ..Environment::default() };
             let building = lifecycle::build(config, DataDir::open(dir.path()).unwrap(), environment);
             let node = Box::pin(building).await.unwrap();
-            node.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
+            node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
             node.groups.prepare(GROUP, REPLICA).await.unwrap();
             let (done, saved) = durable();
             let vote = VoteRecord { term: 7, voted_for: 2, committed: true };
-            node.wal.group(REPLICA).unwrap().save_vote(vote, done);
+            node.disk.wal.group(REPLICA).unwrap().save_vote(vote, done);
             saved.await.unwrap();
             node.open(GROUP, REPLICA, None, 1).await.unwrap();
             let assumed = node.groups.replica(REPLICA).unwrap().state.promise.was_made();

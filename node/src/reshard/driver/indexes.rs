@@ -91,9 +91,9 @@ impl Driver<'_> {
                 return Ok(());
             }
             let Some(journal) = journal else { continue };
-            let is_filling = journal.is_filling(&self.node.observed.lock());
+            let is_filling = journal.is_filling(&self.node.control.observed.lock());
             if !is_filling {
-                self.node.pacer().idle_after(started).await;
+                self.node.admission.pacer.idle_after(started).await;
             }
             while self.is_paused() {
                 self.check_disks()?;
@@ -123,7 +123,7 @@ mod tests {
         offer(vec![wire::Unconfirmed { subject: "index id of carts".to_owned(), deleted: 5, epoch: 1 }]);
         let mut waiting = Box::pin(driver.ready_indexes());
         assert!(timeout(Duration::from_secs(5), waiting.as_mut()).await.is_err());
-        assert!(alone.node.observed.lock().waiting(0, 0).unwrap().contains("index id of carts"));
+        assert!(alone.node.control.observed.lock().waiting(0, 0).unwrap().contains("index id of carts"));
         offer(Vec::new());
         assert!(waiting.await.is_ok());
         alone.end().await;

@@ -33,8 +33,12 @@ impl Driver<'_> {
             if !self.is_paused() {
                 self.check_redundancy()?;
                 let awaits_laggards = checkpoint_at.elapsed() < LAG_MAX;
-                let verdict =
-                    seeds::judge(self.reshard, &self.node.observed.lock(), checkpoint, awaits_laggards);
+                let verdict = seeds::judge(
+                    self.reshard,
+                    &self.node.control.observed.lock(),
+                    checkpoint,
+                    awaits_laggards,
+                );
                 match verdict {
                     Verdict::Wait => {}
                     Verdict::Agreed(seeds) => {
@@ -70,7 +74,9 @@ impl Driver<'_> {
         let mut most = Arrived::default();
         let mut progress_at = Instant::now();
         while self.reshard.local && progress_at.elapsed() < STALL_MAX {
-            let Some(arrived) = seeds::arrived(self.reshard, &self.node.observed.lock()) else { break };
+            let Some(arrived) = seeds::arrived(self.reshard, &self.node.control.observed.lock()) else {
+                break;
+            };
             if arrived > most {
                 most = arrived;
                 progress_at = Instant::now();

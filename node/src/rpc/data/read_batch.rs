@@ -106,7 +106,7 @@ impl<'a> ReadBatch<'a> {
             return Some(request);
         }
         let Ok((shard, epoch)) = admit(self.node, &self.map, &request) else { return Some(request) };
-        let Ok(permit) = self.node.requests.try_acquire() else { return Some(request) };
+        let Ok(permit) = self.node.admission.requests.try_acquire() else { return Some(request) };
         let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
         let (id, is_proven) = (request.shard, shard.group.leads_by(shortcuts));
         // A shortcut proves nothing for the other reads, which may have begun later or allow no lease (I19).

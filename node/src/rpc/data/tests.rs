@@ -443,7 +443,7 @@ async fn a_full_disk_refuses_writes_only_where_the_shard_is_led() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     alone.node.open(GroupId(2), ReplicaId(2), None, 1).await.unwrap();
     let following = alone.node.shard(ShardId(1)).unwrap();
-    alone.node.disk_full.store(true, std::sync::atomic::Ordering::Relaxed);
+    alone.node.disk.full.store(true, std::sync::atomic::Ordering::Relaxed);
     let write = async |shard| written(&alone, shard, vec![put("a", BODY)]).await;
     assert_eq!(write(&alone.shard).await, Err(FaultCode::DiskFull));
     assert_eq!(write(&following).await, Err(FaultCode::NotLeader), "the leader may have room");

@@ -23,7 +23,7 @@ pub(super) struct Tracked {
 
 impl Tracked {
     pub(super) fn new(node: &Node, requests: &[wire::DataRequest]) -> Self {
-        let (traffic, arrived) = (Arc::clone(&node.traffic), Instant::now());
+        let (traffic, arrived) = (Arc::clone(&node.admission.traffic), Instant::now());
         traffic.in_flight.fetch_add(requests.len(), Ordering::Relaxed);
         let is_step =
             |request: &wire::DataRequest| matches!(request.op, Some(wire::data_request::Op::Steps(_)));
@@ -60,7 +60,7 @@ impl Tracked {
             }
         }
         if served > 0 {
-            self.traffic.admission.served(served, latency, now, in_flight);
+            self.traffic.shedding.served(served, latency, now, in_flight);
         }
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn attach(node: &Node, request: &mut wire::DataRequest) {
         .chain(others.iter().map(|other| (other.shard, other.freshness)))
         .filter(|&(_, freshness)| is_linearizable(freshness))
         .filter_map(|(shard, _)| node.groups.group(GroupId::from(ShardId(shard)))?.vouch());
-    let run = node.lineage.current().nonce();
+    let run = node.membership.lineage.current().nonce();
     request.vouches.extend(vouches.map(|vouch| wire::Leadership { run, ..planted::old_vouch(vouch) }));
 }
 

@@ -44,7 +44,7 @@ async fn a_timed_out_write_stays_charged_and_a_light_one_passes_the_next() {
     let before = alone.shard.group.state.applied();
     let timed_out = attempt(&alone, EVE, costly(), SHORT).await;
     assert_eq!(timed_out, Err((FaultCode::DeadlineExceeded, Outcome::Unknown)));
-    assert!(alone.node.proposed_bytes.load(Ordering::Acquire) > 0);
+    assert!(alone.node.admission.proposed_bytes.load(Ordering::Acquire) > 0);
     assert_eq!(attempt(&alone, EVE, costly(), SHORT).await, Err((FaultCode::Busy, Outcome::NotApplied)));
 
     let patient = async {
@@ -57,7 +57,7 @@ async fn a_timed_out_write_stays_charged_and_a_light_one_passes_the_next() {
     };
     let (heavy, light) = futures::future::join(patient, attempt(&alone, BOB, cheap(), LONG)).await;
     assert_eq!((light, heavy), (Ok(before + 2), Ok(before + 3)));
-    assert_eq!(alone.node.proposed_bytes.load(Ordering::Acquire), 0);
+    assert_eq!(alone.node.admission.proposed_bytes.load(Ordering::Acquire), 0);
     alone.end().await;
 }
 
@@ -103,7 +103,7 @@ async fn a_lost_proposal_gives_its_room_back() {
     let applied = alone.shard.group.state.applied();
     tokio::time::timeout(LONG, next.admitted()).await.unwrap();
     assert_eq!(alone.shard.group.state.applied(), applied);
-    assert_eq!(alone.node.proposed_bytes.load(Ordering::Acquire), 0);
+    assert_eq!(alone.node.admission.proposed_bytes.load(Ordering::Acquire), 0);
     alone.end().await;
 }
 
