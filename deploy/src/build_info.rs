@@ -20,7 +20,7 @@ pub fn warning() -> Option<String> {
 pub fn announce() {
     let (version, commit, build) = (env!("CARGO_PKG_VERSION"), env!("BUILD_COMMIT"), current());
     let flaws = build.flaws().map(|flaws| format!(" from a build that {flaws}")).unwrap_or_default();
-    tracing::info!(target: "borough", version, commit, "starting Borough{flaws}");
+    tracing::info!(version, commit, "starting Borough{flaws}");
     recorder::note_build(build);
     recorder::set_build(version, commit);
 }

@@ -1,6 +1,4 @@
 //! `borough node` and `borough router`: settings, then the service until a signal.
-//!
-//! The modules below name their log targets, because `RUST_LOG` filters of released versions have no `service::`.
 
 use std::cell::OnceCell;
 use std::path::PathBuf;

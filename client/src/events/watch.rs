@@ -169,7 +169,7 @@ impl<T> Watch<T> {
                 let request = Outgoing::read(Method::GET, target.clone());
                 match routers.typed(operation.clone(), request, Outcome::NotApplied).await {
                     Err(error) if started && error.is_retryable() => {
-                        tracing::warn!(target: "borough_client::watch", "{error}; retrying")
+                        tracing::warn!("{error}; retrying")
                     }
                     result => return result,
                 }

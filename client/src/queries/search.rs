@@ -66,7 +66,7 @@ pub struct SearchPage<T> {
 
 pub(crate) fn log(warnings: &[String]) {
     for warning in warnings {
-        tracing::warn!(target: "borough_client::search", "{warning}");
+        tracing::warn!("{warning}");
     }
 }
 

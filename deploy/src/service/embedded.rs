@@ -67,7 +67,7 @@ pub(super) async fn run(
     let mut announced = EmbeddedRouter::default();
     announced.listen = addr.to_string();
     announced.url = url(advertise, &tls, addr, &node.own_address());
-    tracing::info!(target: "borough::router", url = announced.url.as_deref(), "the router runs inside the node");
+    tracing::info!(url = announced.url.as_deref(), "the router runs inside the node");
     local.announce(announced);
     if start.is_none() {
         // Whoever started it with nobody at its stdout does not want to know.

@@ -16,7 +16,7 @@ pub fn raise_limit() {
             .or_else(|_| setrlimit(RLIMIT_NOFILE, FALLBACK.clamp(soft, hard), hard))
     });
     if let Err(error) = raised {
-        warn!(target: "borough::open_files", %error, "failed to raise the open-file limit");
+        warn!(%error, "failed to raise the open-file limit");
     }
 }
 
@@ -26,7 +26,6 @@ pub fn check_node_limit() {
         && limit < NODE_FILES_MIN
     {
         warn!(
-            target: "borough::open_files",
             limit,
             needed = NODE_FILES_MIN,
             "open-file limit is low for a node; raise the hard limit (ulimit -Hn, LimitNOFILE)"

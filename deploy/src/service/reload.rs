@@ -41,7 +41,7 @@ pub fn on_hangup() -> Result<JoinSet<()>> {
         match UnixListener::bind(&path) {
             Ok(listener) => drop(task.spawn(respond(listener))),
             Err(error) => {
-                tracing::warn!(target: "borough::systemd", %error, path = %path.display(), "cannot report reloads to systemd");
+                tracing::warn!(%error, path = %path.display(), "cannot report reloads to systemd");
             }
         }
     }

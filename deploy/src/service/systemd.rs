@@ -63,7 +63,7 @@ fn send(message: &str) {
     let sent =
         address.and_then(|address| UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address));
     if let Err(error) = sent {
-        tracing::warn!(target: "borough::systemd", %error, "cannot notify systemd");
+        tracing::warn!(%error, "cannot notify systemd");
     }
 }
 

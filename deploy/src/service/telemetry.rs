@@ -15,12 +15,12 @@ pub async fn run(name: &str, service: impl Future<Output = Result<(), Failure>>)
         Ok(Some(exporter)) => return exporter.run_beside(service).await,
         Ok(None) => {}
         // Platforms set these variables for every process, so they must not keep one from starting.
-        Err(error) => tracing::warn!(target: "borough::telemetry", "tracing is off: {error:#}"),
+        Err(error) => tracing::warn!("tracing is off: {error:#}"),
     }
     #[cfg(not(feature = "otlp"))]
     if std::env::var_os("OTEL_EXPORTER_OTLP_ENDPOINT").is_some() {
         let cause = borough_proto::build_info::missing_feature("OpenTelemetry support", "otlp");
-        tracing::warn!(target: "borough::telemetry", "tracing is off in {name}: {cause}");
+        tracing::warn!("tracing is off in {name}: {cause}");
     }
     service.await
 }

@@ -243,7 +243,7 @@ impl DataDir {
     /// Takes back what [`Self::keep_runtime`] said: the node has ended gracefully.
     pub fn forget_runtime(&self) {
         if let Err(error) = self.keeper().remove(&self.path.join(RUNTIME)) {
-            log!(DEBUG, %error, "failed to remove runtime.json");
+            tracing::debug!(%error, "failed to remove runtime.json");
         }
     }
 

@@ -145,10 +145,10 @@ impl Keeper {
         let (file, error) = (loss.first.display(), result.err());
         match &error {
             None => {
-                log!(WARN, %file, "the lost files are restored; find out what deleted or replaced them");
+                tracing::warn!(%file, "the lost files are restored; find out what deleted or replaced them");
                 loss.restored_at = Some(Instant::now());
             }
-            Some(error) if loss.error.as_ref() != Some(error) => log!(ERROR,
+            Some(error) if loss.error.as_ref() != Some(error) => tracing::error!(
                 %file, %error,
                 "failed to restore lost files; retrying. Do not stop this node: it holds their content open. \
                  `borough doctor` says how to save the data"
@@ -162,7 +162,7 @@ impl Keeper {
     fn record(&self, part: Part, first: &Path, files: usize) {
         let mut losses = self.losses.lock();
         if losses.get(&part).is_none_or(|loss| loss.restored_at.is_some()) {
-            log!(ERROR,
+            tracing::error!(
                 files, first = %first.display(),
                 "the data directory is damaged: files were deleted or replaced; restoring them"
             );

@@ -4,9 +4,6 @@
 //! This crate knows nothing of Raft, documents or the network. Items that are hidden from its documentation are
 //! for the node's other crates, and may change in any release.
 
-#[macro_use]
-mod logging;
-
 pub mod config;
 pub mod disk;
 #[doc(hidden)]

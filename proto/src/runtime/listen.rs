@@ -44,7 +44,7 @@ impl Listener {
         let tcp = socket.listen(BACKLOG)?;
         let addr = tcp.local_addr()?;
         if let Some(somaxconn) = somaxconn().filter(|&limit| limit < BACKLOG_MIN) {
-            warn!(target: "borough_proto::listen", %addr, somaxconn, "small listen backlog may delay new connections; raise net.core.somaxconn");
+            warn!(%addr, somaxconn, "small listen backlog may delay new connections; raise net.core.somaxconn");
         }
         Ok(Self { tcp, addr, failures: LogThrottle::default() })
     }
@@ -68,7 +68,7 @@ impl Listener {
                     if matches!(error.kind(), ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset) => {}
                 Err(error) => {
                     if let Some(failures) = self.failures.record() {
-                        warn!(target: "borough_proto::listen", addr = %self.addr, %error, failures, "failed to accept a connection; retrying");
+                        warn!(addr = %self.addr, %error, failures, "failed to accept a connection; retrying");
                     }
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }

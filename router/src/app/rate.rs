@@ -109,7 +109,6 @@ impl ClientLimit {
         self.limiter.retain_recent();
         let clients = Some(self.limiter.len()).filter(|&clients| clients > CLIENTS_MAX)?;
         tracing::warn!(
-            target: "borough_router::rate",
             clients,
             "the rate limit tracks at most {CLIENTS_MAX} clients; all get a full burst again"
         );

@@ -109,7 +109,7 @@ async fn handshake(
         accepted = accepting => accepted.unwrap_or_else(|elapsed| Err(elapsed.into())),
         () = stop.cancelled().then(|()| tokio::time::sleep(FIRST_REQUEST_MAX)) => return None,
     };
-    accepted.inspect_err(|error| debug!(target: "borough_router::connections", peer = %peer.0, %error, "TLS handshake failed")).ok()
+    accepted.inspect_err(|error| debug!(peer = %peer.0, %error, "TLS handshake failed")).ok()
 }
 
 async fn serve_one(
@@ -182,7 +182,7 @@ async fn serve_one(
     };
     if let Err(error) = ended {
         // The peer's doing: it broke off, took too long, or spoke something else.
-        debug!(target: "borough_router::connections", peer = %peer.0, %error, "connection ended");
+        debug!(peer = %peer.0, %error, "connection ended");
     }
 }
 

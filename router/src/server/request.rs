@@ -68,7 +68,7 @@ pub async fn handle(app: &Arc<App>, request: Request<Body>, overflow: bool) -> R
         }
     };
     let answer = answer.unwrap_or_else(|_| {
-        error!(target: "borough_router::request", method = %head.method, route = route.name(), "panic while handling a request");
+        error!(method = %head.method, route = route.name(), "panic while handling a request");
         Err(panicked())
     });
     let mut response = finish(app, &head, route, arrived, span, answer);

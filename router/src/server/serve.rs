@@ -159,7 +159,7 @@ fn start(
     tasks.spawn(sweep_window(Arc::clone(&app), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(check_zone(Arc::clone(&app))));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
-    info!(target: "borough_router::serve", %bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
+    info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
     let handle = Handle(Arc::clone(&app));
     let serving = async move {
         // Background tasks cancel `stop` if they die. The accept loop runs in this task, so its panic reaches the caller.
@@ -169,7 +169,7 @@ fn start(
         stop.cancel();
         tasks.close();
         tasks.wait().await;
-        info!(target: "borough_router::serve", "router stopped");
+        info!("router stopped");
         served
     };
     Ok((bound, handle, Box::pin(serving)))
@@ -196,7 +196,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
     let server = connections::serve(listener, Entry::new(app), limits, &accepting);
     let drain = async {
         shutdown.cancelled().await;
-        info!(target: "borough_router::serve", in_flight = app.in_flight(), "shutting down; draining connections");
+        info!(in_flight = app.in_flight(), "shutting down; draining connections");
         app.draining.store(true, Ordering::Relaxed);
         tokio::time::sleep(app.config.effective_drain_delay()).await;
         accepting.cancel();
@@ -212,7 +212,7 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
                 // Only idle connections are left.
                 return Ok(());
             }
-            warn!(target: "borough_router::serve", in_flight, "drain timed out; exiting with requests in flight");
+            warn!(in_flight, "drain timed out; exiting with requests in flight");
             Err(RunError::DrainTimeout { after: app.config.drain_timeout })
         }
     }
@@ -230,10 +230,10 @@ async fn check_zone(app: Arc<App>) {
         let is_missing = !zones.is_empty() && !zones.contains(zone);
         match (was_missing, is_missing) {
             (false, true) => {
-                warn!(target: "borough_router::serve", zone, ?zones, "no node is in this router's zone; reads go to any replica")
+                warn!(zone, ?zones, "no node is in this router's zone; reads go to any replica")
             }
             (true, false) => {
-                info!(target: "borough_router::serve", zone, "a node is in this router's zone now")
+                info!(zone, "a node is in this router's zone now")
             }
             (false, false) | (true, true) => {}
         }

@@ -28,7 +28,6 @@ impl Capacity {
         let capacity = Self::new(connections_max, limit.unwrap_or(usize::MAX) / shares);
         if capacity.connections < connections_max {
             warn!(
-                target: "borough_router::capacity",
                 limit,
                 needed = connections_max.saturating_add(OVERFLOW_MAX + RESERVED_MAX).saturating_mul(shares),
                 "open-file limit allows only {} connections, but limits.connections-max is {connections_max}; \

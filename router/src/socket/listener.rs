@@ -110,7 +110,7 @@ impl BoundedListener {
             (place, overflow) = (Some(left), false);
         }
         if overflow && let Some(connections) = self.overflow_log.record() {
-            tracing::warn!(target: "borough_router::listener", connections, "{}; new connections get 503", self.capacity.exceeded());
+            tracing::warn!(connections, "{}; new connections get 503", self.capacity.exceeded());
         }
         let seat = if overflow { &self.overflow_lobby } else { &self.lobby }.enter().await;
         let connection = Connection {

@@ -116,7 +116,7 @@ impl Subscription {
                 }
                 Err(_) if slots.is_closed() => break,
                 Err(error) if error.is_retryable() => {
-                    tracing::warn!(target: "borough_client::subscription::worker", %error, "failed to pull; retrying");
+                    tracing::warn!(%error, "failed to pull; retrying");
                     sleep(error.retry_after().unwrap_or(RETRY_PAUSE)).await;
                 }
                 Err(error) => return Err(error),
@@ -204,7 +204,7 @@ impl<'a> Batch<'a> {
         while let Some(job) = jobs.next() {
             let (id, ack_id, attempt) = (job.id.clone(), job.ack_id.clone(), job.attempt);
             let retry = Arc::clone(&job.retry);
-            let log = |error: E| tracing::warn!(target: "borough_client::subscription::worker", subscription = self.subscription.name, id, attempt, %error, "job failed");
+            let log = |error: E| tracing::warn!(subscription = self.subscription.name, id, attempt, %error, "job failed");
             let succeeded = self.holds(&ack_id) && handler(job).await.map_err(log).is_ok();
             if !succeeded {
                 let rest: Vec<_> = std::iter::once(ack_id).chain(jobs.map(|job| job.ack_id)).collect();
@@ -225,7 +225,7 @@ impl<'a> Batch<'a> {
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {
-            tracing::warn!(target: "borough_client::subscription::worker", %error, "failed to give jobs back; they return when their leases end");
+            tracing::warn!(%error, "failed to give jobs back; they return when their leases end");
         }
     }
 
@@ -242,7 +242,6 @@ impl<'a> Batch<'a> {
                         return true;
                     }
                     tracing::warn!(
-                        target: "borough_client::subscription::worker",
                         subscription = self.subscription.name,
                         "a finished job lost its lease and may run again"
                     );

@@ -138,7 +138,7 @@ impl Exporter {
                 && let Err(error) = self.send(spans).await
             {
                 if log.record().is_some() {
-                    tracing::warn!(target: "borough::telemetry::otlp", "failed to export traces: {error:#}");
+                    tracing::warn!("failed to export traces: {error:#}");
                 }
                 stop.run_until_cancelled(tokio::time::sleep(EXPORT_EVERY)).await;
             }

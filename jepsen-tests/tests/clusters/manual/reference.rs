@@ -53,8 +53,6 @@ fn every_metric_in_the_sources_is_in_the_table() -> Result<()> {
     }
     // Only test builds have it.
     actual.remove("borough_overtaken_messages_total");
-    // The target of log lines.
-    actual.remove("borough_node");
     for metric in ALL {
         actual.remove(metric.name);
     }

@@ -57,7 +57,7 @@ impl DiskSpace {
                     .is_ok_and(|node| node.lacks_files());
                 let shortage = self.shortages.entry(node).or_insert_with(|| {
                     if !lacks_files {
-                        tracing::warn!(target: "borough_node::placement::observe::disk_space", %node, free, needed, "node has too little disk space for more replicas");
+                        tracing::warn!(%node, free, needed, "node has too little disk space for more replicas");
                     }
                     Shortage::default()
                 });
@@ -74,7 +74,7 @@ impl DiskSpace {
                 }
                 if free >= needed.max(shortage.free_bytes_when_full).saturating_mul(2) {
                     self.shortages.remove(&node);
-                    tracing::info!(target: "borough_node::placement::observe::disk_space", %node, free, "node has enough disk space for more replicas again");
+                    tracing::info!(%node, free, "node has enough disk space for more replicas again");
                 }
             }
         }

@@ -22,7 +22,7 @@ mod armed {
     pub fn reached(place: &str) {
         let Some(dir) = DIR.get() else { return };
         if std::fs::remove_file(dir.join(place)).is_ok() {
-            log!(ERROR, place, "crash point");
+            tracing::error!(place, "crash point");
             let _ = raise(Signal::SIGKILL);
         }
         if std::fs::remove_file(dir.join(format!("{place}.stop"))).is_ok() {

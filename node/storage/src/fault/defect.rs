@@ -205,8 +205,10 @@ mod chosen {
         let found = ALL.iter().find(|(known, _)| *known == name);
         match found {
             // The harness checks for this line, because a binary without the defect would pass every run.
-            Some(_) => log!(WARN, %name, "a rule is broken on purpose"),
-            None => log!(ERROR, %name, "ignoring an unknown JEPSEN_DEFECT"),
+            Some(_) => tracing::warn!(
+            %name, "a rule is broken on purpose"),
+            None => tracing::error!(
+        %name, "ignoring an unknown JEPSEN_DEFECT"),
         }
         found.map(|(_, defect)| *defect)
     });

@@ -135,7 +135,7 @@ impl ConvertibleEngine {
         let owners = this.infer_owners()?;
         this.state.lock().owners = owners;
         if let Err(error) = this.remove_leftovers() {
-            log!(WARN, %error, "failed to remove what an interrupted conversion has left");
+            tracing::warn!(%error, "failed to remove what an interrupted conversion has left");
         }
         Ok(this)
     }

@@ -120,7 +120,7 @@ impl Deletions {
         }
         // The marker is not synced. If it is lost, the next purge only rewrites the space once more.
         if let Err(error) = File::create(marker(&self.dir, self.id)) {
-            log!(WARN, space = %self.id, %error, "failed to record a purge");
+            tracing::warn!(space = %self.id, %error, "failed to record a purge");
         }
     }
 }

@@ -196,7 +196,7 @@ impl Shared {
                     none => none.insert(self.space.get(key)?),
                 };
                 if let Err(error) = save(overlay, key, value.as_ref()) {
-                    log!(WARN, %error, "failed to keep overwritten data on disk for a scan");
+                    tracing::warn!(%error, "failed to keep overwritten data on disk for a scan");
                     overlay.lock().give_up();
                 }
             }

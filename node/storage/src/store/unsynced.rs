@@ -42,7 +42,7 @@ pub(super) fn mark_for(engine: &Path, failure: &StoreError) {
         && let Err(error) = File::create(engine.join(MARKER))
     {
         let engine = engine.display();
-        log!(ERROR, %engine, %error, "could not record the failed fsync; data may be missing after a restart");
+        tracing::error!(%engine, %error, "could not record the failed fsync; data may be missing after a restart");
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) fn rewrite_if_marked(engine: &Path) -> Result<(), StoreError> {
     if !marker.exists() {
         return Ok(());
     }
-    log!(WARN, engine = %engine.display(), "an earlier fsync failed; rewriting all engine files");
+    tracing::warn!(engine = %engine.display(), "an earlier fsync failed; rewriting all engine files");
     rewrite_below(engine)?;
     fs::remove_file(&marker).map_err(failed("remove", &marker))?;
     sync_dir(engine)

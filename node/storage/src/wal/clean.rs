@@ -100,7 +100,7 @@ impl Cleaner {
             match read(segment, &group, &found, &mut plan) {
                 Ok(()) => {}
                 Err(WalError::Damaged(damage)) => {
-                    log!(ERROR, %replica, %damage, "damaged log record; stopping the replica");
+                    tracing::error!(%replica, %damage, "damaged log record; stopping the replica");
                     group.damage.get_or_init(|| damage.clone());
                     ops.push_front(Op::new(group, Change::Damage(damage), None, None));
                     if next.is_some() {
@@ -152,7 +152,7 @@ fn read(
             // Keep its index and term, which the replica needs to vote.
             Err(WalError::Damaged(damage)) => {
                 let Some(term) = segment.term_at(loc) else { return Err(WalError::Damaged(damage)) };
-                log!(ERROR, %damage, "damaged log record; dropping its payload");
+                tracing::error!(%damage, "damaged log record; dropping its payload");
                 group.damage.get_or_init(|| damage);
                 records.push(Record { index, term, payload: bytes::Bytes::new() });
             }

@@ -145,7 +145,7 @@ impl Shared {
         let first = !self.failed.swap(true, Ordering::SeqCst);
         self.queue.close();
         if first {
-            log!(ERROR, dir = %self.dir.display(), why, "the log failed; exiting");
+            tracing::error!(dir = %self.dir.display(), why, "the log failed; exiting");
             (self.options.on_fatal)(why);
         }
     }
@@ -183,7 +183,7 @@ impl Inner {
         // A completion callback may drop the last handle, in which case this runs on the writer thread.
         let join = |thread: JoinHandle<()>| {
             if thread.thread().id() != current && thread.join().is_err() {
-                log!(ERROR, dir = %self.shared.dir.display(), "a log thread panicked");
+                tracing::error!(dir = %self.shared.dir.display(), "a log thread panicked");
             }
         };
         threads.writer.take().into_iter().for_each(join);

@@ -175,7 +175,7 @@ impl Spares {
             Ok(_) | Err(_) => std::fs::remove_file(&path),
         };
         if let Err(error) = result {
-            log!(WARN, path = %path.display(), %error, "failed to free a log segment; will retry at the next start");
+            tracing::warn!(path = %path.display(), %error, "failed to free a log segment; will retry at the next start");
         }
     }
 
@@ -184,7 +184,7 @@ impl Spares {
         let discarded = !self.recycled.is_empty();
         for spare in self.recycled.drain(..) {
             if let Err(error) = std::fs::remove_file(&spare.path) {
-                log!(WARN, path = %spare.path.display(), %error, "removing an unused log file failed");
+                tracing::warn!(path = %spare.path.display(), %error, "removing an unused log file failed");
             }
         }
         discarded
@@ -206,7 +206,7 @@ pub(super) fn adopt(found: Vec<PathBuf>, bytes: u64) -> Vec<Spare> {
             Ok(file) if spares.len() < SPARES_MAX && usable(&file) => spares.push(Spare { path, file }),
             Ok(_) | Err(_) => {
                 if let Err(error) = std::fs::remove_file(&path) {
-                    log!(WARN, path = %path.display(), %error, "removing an unused log file failed");
+                    tracing::warn!(path = %path.display(), %error, "removing an unused log file failed");
                 }
             }
         }
@@ -241,7 +241,7 @@ fn make_spares(
             match make_spare(dir, bytes, number, blocks, &rest) {
                 Ok(spare) => break spare,
                 Err(error) => {
-                    log!(WARN, %error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
+                    tracing::warn!(%error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
                     // If the directory was deleted, the writer needs this file before it can restore the others.
                     let _ = std::fs::create_dir(dir);
                     if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {

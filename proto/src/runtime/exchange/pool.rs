@@ -446,7 +446,6 @@ impl Pool {
         if state.relay_warned_at.is_none_or(|at| at.elapsed() >= RELAY_WARNING_EVERY) {
             state.relay_warned_at = Some(Instant::now());
             warn!(
-                target: "borough_proto::exchange::pool",
                 "cannot reach node {} at {}, but its peers can; relaying requests through node {}. \
                  Check the network between this process and that address",
                 leader.get(),
@@ -504,7 +503,7 @@ impl Peer {
 
     fn start(self: &Arc<Self>, is_probe: bool) -> Result<Arc<Mux<DataProtocol>>, CallError> {
         let channel = self.settings.channel.lazy(&self.addr).map_err(|error| {
-            info!(target: "borough_proto::exchange::pool", %error, "node has no usable address");
+            info!(%error, "node has no usable address");
             CallError::NotSent
         })?;
         // With TLS a stream takes three round trips to open. No call waits for a probe, so it can allow for a slow link.
@@ -585,7 +584,7 @@ impl Peer {
         let mut state = self.state.lock();
         let Some(mux) = state.opening.take() else { return };
         if state.failures > 0 {
-            info!(target: "borough_proto::exchange::pool", addr = self.addr, "node is reachable again");
+            info!(addr = self.addr, "node is reachable again");
         }
         self.health.heard(0);
         state.failures = 0;
@@ -604,13 +603,13 @@ impl Peer {
             Ended::Closed => {}
             Ended::Broken(_) | Ended::ClosedByPeer | Ended::Stalled(_) if opened && lived >= LIVED_MIN => {
                 // It worked until now: the next call connects anew and waits for that.
-                info!(target: "borough_proto::exchange::pool", addr = self.addr, cause = %ended, "connection to node lost");
+                info!(addr = self.addr, cause = %ended, "connection to node lost");
             }
             Ended::NotOpened(_) | Ended::Broken(_) | Ended::ClosedByPeer | Ended::Stalled(_) => {
                 if state.failures == 0 {
-                    info!(target: "borough_proto::exchange::pool", addr = self.addr, cause = %ended, "node cannot be reached");
+                    info!(addr = self.addr, cause = %ended, "node cannot be reached");
                 } else {
-                    debug!(target: "borough_proto::exchange::pool", addr = self.addr, cause = %ended, "node still cannot be reached");
+                    debug!(addr = self.addr, cause = %ended, "node still cannot be reached");
                 }
                 state.probe_at = Some(Instant::now() + PROBES.pause(state.failures));
                 state.failures = state.failures.saturating_add(1);

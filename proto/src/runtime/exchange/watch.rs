@@ -158,7 +158,7 @@ impl MapWatch {
         while !stop.is_cancelled() {
             let started = Instant::now();
             let Some(addr) = self.candidate(&mut turn, pool) else {
-                warn!(target: "borough_proto::exchange::watch", "no node address to fetch the cluster map from");
+                warn!("no node address to fetch the cluster map from");
                 return;
             };
             turn = turn.wrapping_add(1);
@@ -175,11 +175,11 @@ impl MapWatch {
                 WatchError::Refresh => REFRESH_EVERY.saturating_sub(started.elapsed()),
                 WatchError::Map(MapError::Gap { .. }) if heard => Duration::ZERO,
                 WatchError::Addr(_) | WatchError::Copy(_) | WatchError::Map(_) => {
-                    warn!(target: "borough_proto::exchange::watch", addr, %error, "cluster map cannot be used");
+                    warn!(addr, %error, "cluster map cannot be used");
                     RECONNECTS.pause(failures)
                 }
                 WatchError::Rpc(status) if status.code() == tonic::Code::Unauthenticated => {
-                    warn!(target: "borough_proto::exchange::watch", addr, reason = status.message(), "the node refused the connection");
+                    warn!(addr, reason = status.message(), "the node refused the connection");
                     // The node closes the connection before it sends the map that lists the key.
                     if Cause::CallerRevoked.explains(status) {
                         self.revoked_key.store(key.map(Arc::new));
@@ -188,9 +188,9 @@ impl MapWatch {
                 }
                 WatchError::Rpc(_) | WatchError::Silent | WatchError::Closed => {
                     if heard {
-                        info!(target: "borough_proto::exchange::watch", addr, %error, "cluster map watch disconnected; trying the next node")
+                        info!(addr, %error, "cluster map watch disconnected; trying the next node")
                     } else {
-                        debug!(target: "borough_proto::exchange::watch", addr, %error, "cluster map watch failed; trying the next node")
+                        debug!(addr, %error, "cluster map watch failed; trying the next node")
                     }
                     RECONNECTS.pause(failures)
                 }
@@ -268,7 +268,6 @@ impl MapWatch {
         let topology = if news {
             let map = Arc::new(old.map().updated(update)?);
             debug!(
-                target: "borough_proto::exchange::watch",
                 epoch = map.epoch(),
                 shards = map.shards().len(),
                 nodes = map.nodes().len(),

@@ -52,7 +52,7 @@ fn system_roots() -> RootCertStore {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(found.certs);
     if roots.is_empty() {
-        tracing::warn!(target: "borough_proto::http_client::roots", errors = ?found.errors, "no system root certificates found");
+        tracing::warn!(errors = ?found.errors, "no system root certificates found");
     }
     roots
 }

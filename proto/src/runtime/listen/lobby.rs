@@ -146,7 +146,7 @@ impl Shared {
         state.leaving.insert(id, guest.usage.charge());
         guest.eviction.cancel();
         if let Some(connections) = state.log.record() {
-            warn!(target: "borough_proto::listen::lobby", port = self.port, connections, "closed connections without credentials to make room");
+            warn!(port = self.port, connections, "closed connections without credentials to make room");
         }
     }
 

@@ -92,7 +92,7 @@ fn log_warnings() {
     let mut logged = LOGGED.lock();
     let raised = of_process("this process", &exposure(), now_ms());
     for found in raised.iter().filter(|found| !logged.contains(&found.message)) {
-        tracing::warn!(target: "borough_proto::metrics::exposure", fix = %found.remedy, "{}", found.message);
+        tracing::warn!(fix = %found.remedy, "{}", found.message);
     }
     *logged = raised.into_iter().map(|found| found.message).collect();
 }

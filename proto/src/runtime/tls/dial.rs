@@ -142,7 +142,7 @@ impl ClusterTls {
 
     fn failed(&self, addr: &str, reason: String, fault: Option<CertificateFault>) -> io::Error {
         if let Some(failures) = self.failures.lock().record() {
-            tracing::warn!(target: "borough_proto::tls::dial", addr, reason, failures, "TLS handshake with a node failed");
+            tracing::warn!(addr, reason, failures, "TLS handshake with a node failed");
         }
         io::Error::other(HandshakeFailed { reason, fault })
     }

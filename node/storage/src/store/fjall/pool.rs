@@ -247,7 +247,7 @@ impl Pool {
         if let Err(error) = tree.compact_step()
             && !error.is_dropped()
         {
-            log!(WARN, space = %tree.id, %error, "failed to compact");
+            tracing::warn!(space = %tree.id, %error, "failed to compact");
         }
         true
     }

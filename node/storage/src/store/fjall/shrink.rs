@@ -49,14 +49,14 @@ pub(super) fn table_by_table(owner: &impl Shrinkable, room: &dyn Fn() -> u64) ->
     due.sort_unstable_by_key(|&table| Reverse(table));
     while let Some(&(needed, _)) = due.last() {
         if needed > room() {
-            log!(WARN, needed, room = room(), "too little disk space to rewrite the remaining data");
+            tracing::warn!(needed, room = room(), "too little disk space to rewrite the remaining data");
             return Ok(false);
         }
         let mut copies = Vec::new();
         while let Some((_, id)) = due.pop_if(|(needed, _)| *needed <= room()) {
             copies.extend(owner.with_tree(|tree| shrunk_copy(tree, id))?);
         }
-        log!(INFO, tables = copies.len(), "replacing tables to free disk space");
+        tracing::info!(tables = copies.len(), "replacing tables to free disk space");
         owner.install(copies)?;
     }
     Ok(true)

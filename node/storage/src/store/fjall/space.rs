@@ -171,7 +171,7 @@ impl Space for FjallSpace {
         if let Some(TreeMirror { copy, written }) = mirror.as_mut() {
             written.extend(batch.changes.iter().map(|(key, _)| key.clone()));
             if let Err(error) = copy.insert(&batch) {
-                log!(WARN, space = %self.id, %error, "failed to write the copy of a replica");
+                tracing::warn!(space = %self.id, %error, "failed to write the copy of a replica");
                 *mirror = None;
             }
         }
@@ -251,7 +251,7 @@ impl FjallEngine {
             placed
         })?;
         drop(compacting);
-        log!(INFO, space = %space.id, "moved a replica into files of its own");
+        tracing::info!(space = %space.id, "moved a replica into files of its own");
         self.shared.discard(space.id)
     }
 }

@@ -63,7 +63,7 @@ impl Rewrite {
         }
         let mut copy = self.copy.lock();
         if let Some(Err(error)) = copy.as_ref().map(|copy| copy.write(ops.to_vec())) {
-            log!(WARN, %error, "failed to write the copy of a database");
+            tracing::warn!(%error, "failed to write the copy of a database");
             *copy = None;
         }
     }
@@ -91,7 +91,7 @@ impl SledEngine {
         for (needed, live, before, space) in due {
             let room = || crate::disk::free_bytes(&self.dir).unwrap_or(0).saturating_sub(keep_free);
             if room() < needed || !self.rewrite(&space, urgent, || room() > 0)? {
-                log!(WARN, space = %space.id, needed, room = room(), "too little disk space to rewrite the remaining data");
+                tracing::warn!(space = %space.id, needed, room = room(), "too little disk space to rewrite the remaining data");
                 return Ok(false);
             }
             let after = data_bytes(&space.dir);
@@ -99,7 +99,7 @@ impl SledEngine {
                 .rewrite
                 .percent
                 .store(after.saturating_sub(EMPTY_BYTES) * 100 / live.max(1), Ordering::Relaxed);
-            log!(INFO, space = %space.id, before, after, "rewrote a database to free disk space");
+            tracing::info!(space = %space.id, before, after, "rewrote a database to free disk space");
         }
         Ok(true)
     }

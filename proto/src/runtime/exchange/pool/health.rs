@@ -104,7 +104,7 @@ impl Health {
             return;
         }
         if !self.silent.swap(true, Relaxed) {
-            tracing::warn!(target: "borough_proto::exchange::pool::health", addr, "node does not respond; using other replicas until it does");
+            tracing::warn!(addr, "node does not respond; using other replicas until it does");
             mux.abandon_calls();
         }
         // A reply may have arrived just before the breaker opened.

@@ -35,7 +35,7 @@ pub(super) fn truncate_torn_tail(dir: &Path) -> io::Result<bool> {
     if bytes.iter().skip(good).all(|byte| *byte == 0) {
         return Ok(false);
     }
-    log!(WARN,
+    tracing::warn!(
         journal = %path.display(),
         bytes = good,
         "truncated a torn write at the end of the engine journal; the Raft log will replay it"

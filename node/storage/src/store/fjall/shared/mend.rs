@@ -76,11 +76,11 @@ impl Store {
         }
         let mended = self.mend_first(Some(Instant::now() + SEARCH_TIMEOUT));
         if let Err(error) = &mended {
-            log!(ERROR, %error, "failed to replace a damaged table");
+            tracing::error!(%error, "failed to replace a damaged table");
         }
         *has_failed = !matches!(mended, Ok(true));
         if *has_failed && let Err(error) = File::create(self.dir.with_file_name(SUSPECT)) {
-            log!(WARN, %error, "failed to record that the storage engine may be damaged");
+            tracing::warn!(%error, "failed to record that the storage engine may be damaged");
         }
         !*has_failed
     }
@@ -98,7 +98,7 @@ impl Store {
                 Err(error) if error.is_damage() => return Err(error),
                 // A disk that is too full for the copy can still be read.
                 Err(error) => {
-                    log!(WARN, %error, "failed to replace a damaged table");
+                    tracing::warn!(%error, "failed to replace a damaged table");
                     return Ok(());
                 }
             }
@@ -138,8 +138,7 @@ impl Store {
         let Some((copy, gaps)) = self.run_once("mend", &"any", |open| open.readable_copy(id))? else {
             return Ok(false);
         };
-        log!(
-            ERROR,
+        tracing::error!(
             table = id,
             gaps = gaps.len(),
             "a table is damaged; replacing it with its readable records"

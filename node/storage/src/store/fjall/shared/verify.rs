@@ -26,7 +26,7 @@ fn mend(store: &Store, table: Listed) -> Option<SpaceId> {
     let in_use = |open: &&Open| tables::listed(&open.data.tree).iter().any(|(_, listed)| *listed == table);
     let space = damaged_space(store.open.read().as_ref().filter(in_use)?, table.id)?;
     if let Err(error) = store.mend(table.id) {
-        log!(WARN, %error, "failed to replace a damaged table");
+        tracing::warn!(%error, "failed to replace a damaged table");
     }
     Some(space)
 }
