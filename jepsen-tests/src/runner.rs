@@ -291,8 +291,7 @@ fn options(plan: &Plan, dir: &Path) -> Options {
     let (mut zones, mut delays) = (Vec::new(), Vec::new());
     if plan.nemeses.contains(&Nemesis::Zones) {
         (zones, delays) = (zones::NAMES.map(str::to_owned).to_vec(), zones::delays(plan.seed));
-        // A release would refuse the setting.
-        let leaders = zones::leader_zones(plan.seed).filter(|_| !plan.nemeses.contains(&Nemesis::Upgrade));
+        let leaders = zones::leader_zones(plan.seed);
         env.extend(leaders.map(|names| ("BOROUGH_PLACEMENT__LEADER_ZONES".to_owned(), names)));
     }
     let journal = plan.needs_journal();

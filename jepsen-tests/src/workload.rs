@@ -96,14 +96,10 @@ pub struct Site {
     impatient: Vec<Http>,
     /// Absent when calls go over REST.
     clients: Option<Clients>,
-    /// Whether callers may use writes of data format 3. They would prevent a rollback to a release without it.
-    updates: bool,
     keys: Vec<String>,
     /// Of `feed`. Any caller may continue one.
     watchers: Vec<tokio::sync::Mutex<feed::Watcher>>,
     combined: combined::Shared,
-    /// Of `queue`: whether it has delayed jobs too. They need data format 3 as well.
-    has_timers: bool,
     /// Of `feed`: the most that a shard's limits are multiplied by.
     limit_factor: u32,
     callers: u64,
@@ -189,18 +185,15 @@ impl Site {
             | Workload::Idempotent
             | Workload::AppendAcross
             | Workload::Indexed => keys(cluster, workload, 1).await?,
-            Workload::Ttl | Workload::Session | Workload::Stale | Workload::Claims | Workload::Queue => {
-                keys(cluster, workload, 2).await?
-            }
-            // An audit reads all accounts, and below data format 4 a transaction has at most 100 operations.
-            Workload::Transfer | Workload::Rules => {
-                keys(cluster, workload, 2).await?.into_iter().take(100).collect()
-            }
+            Workload::Ttl
+            | Workload::Session
+            | Workload::Stale
+            | Workload::Claims
+            | Workload::Queue
+            | Workload::Transfer
+            | Workload::Rules => keys(cluster, workload, 2).await?,
             Workload::Mixed => anyhow::bail!("each part of a mixed workload is prepared separately"),
         };
-        let updates =
-            !cluster.options().binary.as_deref().is_some_and(crate::cluster::binary::lacks_format_3);
-        let has_timers = updates;
         let mut watchers = Vec::new();
         let mut breaches = Vec::new();
         let mut combined = combined::Shared::default();
@@ -218,8 +211,8 @@ impl Site {
             Workload::Feed => watchers = feed::prepare(first, &keys).await?,
             Workload::Claims => claims::prepare(first).await?,
             Workload::Rules => rules::prepare(first, &keys).await?,
-            Workload::Queue => queue::prepare(first, has_timers).await?,
-            Workload::Indexed => indexed::prepare(first, updates && indexed::keeps_global(seed)).await?,
+            Workload::Queue => queue::prepare(first).await?,
+            Workload::Indexed => indexed::prepare(first, indexed::keeps_global(seed)).await?,
             Workload::Register
             | Workload::Ttl
             | Workload::Session
@@ -235,11 +228,9 @@ impl Site {
             routers,
             impatient,
             clients,
-            updates,
             keys,
             watchers,
             combined,
-            has_timers,
             limit_factor: if cluster.options().start_small { LIMIT_FACTOR_MAX } else { 1 },
             callers,
             seed,
@@ -489,7 +480,6 @@ impl Caller {
             End::Ok(value) => (Kind::Ok, value, None),
             End::Fail(error) => (Kind::Fail, input, Some(error)),
             End::Info(error) => (Kind::Info, input, Some(error)),
-            End::Breach(error) if is_late_body_before_0_5(&error) => (Kind::Info, input, Some(error)),
             End::Breach(error) => {
                 self.site.breach(format!("{f} of {key}: {error}"));
                 (Kind::Info, input, Some(error))
@@ -532,11 +522,6 @@ impl Caller {
             Err(error) => Err(End::Info(format!("{error:#}"))),
         }
     }
-}
-
-/// Older routers, which run in upgrades, refuse a late body with 400. Only these words, which no newer one uses, tell that apart.
-fn is_late_body_before_0_5(error: &str) -> bool {
-    error.contains("the body did not arrive within the deadline")
 }
 
 /// A number in a document.

@@ -77,7 +77,7 @@ impl Options {
             .collect()
     }
 
-    /// The variable that names the zone of the `number`th node or router. A router of a release ignores it.
+    /// The variable that names the zone of the `number`th node or router.
     pub(super) fn zone_of(&self, number: usize) -> Option<(String, String)> {
         let zone = self.zones.iter().cycle().nth(number - 1);
         zone.map(|zone| ("BOROUGH_ZONE".to_owned(), zone.clone()))

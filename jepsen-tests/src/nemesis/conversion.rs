@@ -22,10 +22,6 @@ const DELAY_MS: std::ops::Range<u64> = 0..2000;
 /// Converts the cluster to the engine that it does not use. One conversion in four is paused on the way, and one in
 /// four is cancelled and started again.
 pub async fn convert(field: &Field<'_>, rng: &mut StdRng) -> Result<Value> {
-    ensure!(
-        field.with(|cluster| cluster.options().binary.is_none()),
-        "a conversion would prevent the rollback of `upgrade`"
-    );
     let from = until(LIMIT, "the cluster's engine", || async {
         let status = router(field)?.get("/admin/v1/cluster").expect(200).await?;
         serde_json::from_slice::<ClusterDetails>(&status.body)?.engine.context("it names none")

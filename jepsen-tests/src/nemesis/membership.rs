@@ -40,8 +40,7 @@ pub async fn replace_one(field: &Field<'_>, awake: &[usize], rng: &mut StdRng) -
     .await?;
     let at = *choose(rng, awake, 1)?.first().context("no node")?;
     let (id, left) = (identity(field, at)?, field.name(at));
-    // It raises the data format, which would end rollbacks to another build.
-    let raised = rng.random_bool(RAISE_SHARE) && field.with(|cluster| cluster.options().binary.is_none());
+    let raised = rng.random_bool(RAISE_SHARE);
     if raised {
         let replicas = field.with(|cluster| cluster.options().replicas) + 1;
         // Other faults may get it refused, or hold it up until it is cancelled.

@@ -18,10 +18,6 @@ const DELAY_MS: std::ops::Range<u64> = 0..2000;
 
 /// Runs a purge to its end. One in four is paused on the way, and one in four is cancelled.
 pub async fn run(field: &Field<'_>, rng: &mut StdRng) -> Result<Value> {
-    ensure!(
-        field.with(|cluster| cluster.options().binary.is_none()),
-        "a purge would prevent the rollback of `upgrade`"
-    );
     let started = until(HEAL_LIMIT, "a purge to start", || async {
         reshard::send(router(field)?.post("/admin/v1/cluster:purge", &json!({}))).await
     })

@@ -1,7 +1,6 @@
 //! The nemeses `split` and `reshard`: an operator splits and merges shards, one after another.
 //!
-//! These nemeses count as having taken effect only if a split or merge completes. They do nothing under
-//! `upgrade`, because a split would prevent the rollback.
+//! These nemeses count as having taken effect only if a split or merge completes.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -36,9 +35,7 @@ const DELAY_MS: Range<u64> = 0..500;
 
 /// Splits shards. With `in_turns` it also merges them, so that their number stays within one of the original.
 pub async fn series(field: &Field<'_>, in_turns: bool, rng: &mut StdRng) -> Result<Value> {
-    let options = field.with(|cluster| cluster.options().clone());
-    ensure!(options.binary.is_none(), "a split would prevent the rollback of `upgrade`");
-    let original = usize::try_from(options.shards)?;
+    let original = usize::try_from(field.with(|cluster| cluster.options().shards))?;
     let (begun, mut outcomes, mut completed) = (Instant::now(), Vec::new(), false);
     while outcomes.len() < OPERATIONS_MAX && (begun.elapsed() < SERIES || !completed) {
         let merge_from = original + if in_turns { rng.random_range(0..=1) } else { GROWTH_MAX };

@@ -2,7 +2,6 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -248,29 +247,10 @@ impl Plan {
         self.needs_separate_routers().filter(|_| self.embedded_router)
     }
 
-    /// What the run needs and the build that it upgrades from lacks.
-    fn missing_from_other_build(&self) -> Option<&'static str> {
-        let other = self.other_binary().filter(|_| self.nemeses.contains(&Nemesis::Upgrade))?;
-        if self.workload.spans_shards() && binary::lacks_format_2(&other) {
-            return Some("transactions across shards");
-        }
-        let added_in_0_4 = [
-            (self.workload == Workload::Rules, "rules"),
-            (self.start_small, "--start-small"),
-            (self.embedded_router, "embedded routers"),
-            (self.lease_reads, "leases"),
-        ];
-        let (_, feature) = added_in_0_4.into_iter().find(|(is_used, _)| *is_used)?;
-        lacks_format_4(&other).then_some(feature)
-    }
-
     /// Why it cannot be run here, when it cannot.
     pub fn skipped(&self) -> Option<String> {
         if let Some(reason) = self.conflict() {
             return Some(reason);
-        }
-        if let Some(feature) = self.missing_from_other_build() {
-            return Some(format!("the other build lacks {feature}"));
         }
         if self.nemeses.iter().any(|nemesis| nemesis.needs_other_build()) && self.other_binary().is_none() {
             return Some(format!("no other build: pass --other-binary or set {OTHER_BINARY}"));
@@ -359,12 +339,6 @@ impl Plan {
         }
         command
     }
-}
-
-/// Whether `build` is from before data format 4, which came with this command.
-fn lacks_format_4(build: &Path) -> bool {
-    let help = Command::new(build).args(["cluster", "set-engine", "--help"]).output();
-    help.is_ok_and(|output| !output.status.success())
 }
 
 /// A path as one word for a shell.

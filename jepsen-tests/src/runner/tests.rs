@@ -77,34 +77,6 @@ async fn an_upgrade_to_the_build_under_test_is_refused() {
 }
 
 #[test]
-fn an_upgrade_runs_transactions_only_from_a_build_that_has_them() {
-    let skipped = |workload, other: &std::path::Path| {
-        let plan = Plan::new(workload, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
-        Plan { other_binary: Some(other.to_owned()), ..plan }.skipped()
-    };
-    assert_eq!(skipped(Workload::Transfer, crate::cluster::binary::path().unwrap()), None);
-    // Like release 0.1, `expr` exits with 2 when it gets `index --help`.
-    let old = std::path::Path::new("expr");
-    assert!(skipped(Workload::Transfer, old).unwrap().contains("lacks"));
-    assert_eq!(skipped(Workload::Register, old), None);
-}
-
-#[test]
-fn an_upgrade_uses_the_features_of_0_4_only_from_a_build_that_has_them() {
-    let plain = || Plan::new(Workload::Set, vec![Nemesis::Upgrade], Duration::from_secs(5), 9);
-    for (plan, feature) in [
-        (Plan { workload: Workload::Rules, ..plain() }, "rules"),
-        (plain().starting_small(), "--start-small"),
-        (Plan { embedded_router: true, ..plain() }, "embedded routers"),
-        (Plan { lease_reads: true, ..plain() }, "leases"),
-    ] {
-        let skipped = |other: &Path| Plan { other_binary: Some(other.to_owned()), ..plan.clone() }.skipped();
-        assert_eq!(skipped(crate::cluster::binary::path().unwrap()), None);
-        assert_eq!(skipped(Path::new("false")), Some(format!("the other build lacks {feature}")));
-    }
-}
-
-#[test]
 fn what_a_mix_went_without_is_told() {
     let left_out =
         vec!["partition-ring: needs at least 5 nodes".to_owned(), "disk-full: no library".to_owned()];

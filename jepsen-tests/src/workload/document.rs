@@ -276,9 +276,9 @@ impl Caller {
         Ok(Stored { etag: answer.etag().unwrap_or_default(), created: answer.status == 201 })
     }
 
-    /// Whether the next write is an `:update` or another write of data format 3.
+    /// Whether the next write is an `:update` or a `:deleteAll`.
     pub(super) fn picks_update(&mut self) -> bool {
-        self.site.updates && self.rng.random_bool(0.5)
+        self.rng.random_bool(0.5)
     }
 
     /// Updates a user, and returns the new document with its entity tag. A missing one fails like a precondition.

@@ -39,9 +39,8 @@ pub async fn prepare(http: &Http, with_global: bool) -> anyhow::Result<()> {
 pub async fn step(caller: &mut Caller) {
     let (slot, key) = (caller.rng.random_range(1..DOCUMENTS_PER_CALLER), caller.key());
     match caller.rng.random_range(0..100) {
-        // It needs data format 3.
-        0..10 if caller.site.updates => query(caller, "global", &key).await,
-        0..16 => query(caller, PERMANENT, &key).await,
+        0..10 => query(caller, "global", &key).await,
+        10..16 => query(caller, PERMANENT, &key).await,
         16..21 => query(caller, "plain", &key).await,
         21..26 => query(caller, "unique", &key).await,
         26..32 => count(caller, Some(&key)).await,

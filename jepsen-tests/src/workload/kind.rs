@@ -112,7 +112,7 @@ impl Workload {
         }
     }
 
-    /// Whether it runs transactions across shards, which need data format 2.
+    /// Whether it runs transactions across shards.
     pub fn spans_shards(self) -> bool {
         matches!(
             self,

@@ -15,10 +15,8 @@ use crate::http::{Answer, Http};
 const NAME: &str = "queue";
 const SUBSCRIPTION: &str = "/admin/v1/subscriptions/queue";
 
-pub async fn prepare(http: &Http, has_timers: bool) -> anyhow::Result<()> {
-    if has_timers {
-        timers::prepare(http).await?;
-    }
+pub async fn prepare(http: &Http) -> anyhow::Result<()> {
+    timers::prepare(http).await?;
     for collection in [NAME, "queue-dead"] {
         http.create_collection(collection, &json!({"sortKey": true})).await?;
     }
@@ -27,7 +25,7 @@ pub async fn prepare(http: &Http, has_timers: bool) -> anyhow::Result<()> {
 }
 
 pub async fn step(caller: &mut Caller) {
-    if caller.site.has_timers && caller.leases.is_empty() && caller.rng.random_bool(0.25) {
+    if caller.leases.is_empty() && caller.rng.random_bool(0.25) {
         return Box::pin(timers::step(caller)).await;
     }
     if caller.rng.random_bool(0.3) {
@@ -62,7 +60,7 @@ pub async fn step(caller: &mut Caller) {
 
 /// Works until the backlog is empty, then lists the key's dead letters. Returns whether it got that far.
 pub async fn last_read(caller: &mut Caller, key: &str) -> bool {
-    if caller.site.has_timers && !is_empty(caller, timers::SUBSCRIPTION).await {
+    if !is_empty(caller, timers::SUBSCRIPTION).await {
         Box::pin(timers::work(caller, 200, false)).await;
         return false;
     }
