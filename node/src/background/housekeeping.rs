@@ -20,25 +20,15 @@ use crate::store::Engine as _;
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
 
-/// Expires documents in the shards this node leads, and checks the disk and the Raft groups.
-///
-/// # Errors
-/// Why the node must end: a group that stopped by itself cannot be trusted to go on.
-pub async fn run(node: Arc<Node>) -> Result<(), String> {
+/// Expires documents in the shards this node leads, and follows the disk's free space.
+pub async fn run(node: Arc<Node>) {
     let mut ticks = ticker(HOUSEKEEPING_EVERY);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
-            () = node.stop.cancelled() => return Ok(()),
+            () = node.stop.cancelled() => return,
         }
         check_disk(&node);
-        crate::clock::monitor();
-        if let Some((group, failure)) = node.groups.failure() {
-            if node.stop.is_cancelled() {
-                return Ok(());
-            }
-            return Err(format!("{group} stopped: {failure}"));
-        }
         let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
         sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
@@ -73,16 +63,23 @@ async fn to_sweep(node: &Node) -> Vec<Shard> {
     led
 }
 
-/// Asks the engine whether it still works, also where nobody writes.
+/// Checks the clock, the Raft groups and the engine, also where nobody writes.
 ///
 /// # Errors
-/// Why the node must end: its engine does not.
-pub async fn watch_engine(node: Arc<Node>) -> Result<(), String> {
+/// Why the node must end: its engine has failed, or a group has stopped by itself and cannot be trusted to go on.
+pub async fn watch_failures(node: Arc<Node>) -> Result<(), String> {
     let mut ticks = ticker(HOUSEKEEPING_EVERY);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
             () = node.stop.cancelled() => return Ok(()),
+        }
+        crate::clock::monitor();
+        if let Some((group, failure)) = node.groups.failure() {
+            if node.stop.is_cancelled() {
+                return Ok(());
+            }
+            return Err(format!("{group} stopped: {failure}"));
         }
         // What can be read is served on a full disk, whatever else has failed there.
         if node.disk.full.load(Ordering::Relaxed) {

@@ -78,8 +78,8 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),
-        ("engine check", housekeeping::watch_engine(shared()).boxed()),
-        ("housekeeping", housekeeping::run(shared()).boxed()),
+        ("failure check", housekeeping::watch_failures(shared()).boxed()),
+        ("housekeeping", housekeeping::run(shared()).map(Ok).boxed()),
     ];
     let mut failures = FuturesUnordered::new();
     for (name, task) in loops {
