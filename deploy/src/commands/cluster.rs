@@ -251,7 +251,7 @@ async fn create_on(
 
 /// The map of the cluster that the node belongs to, or is about to join: then it has none yet.
 pub async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
-    let mut updates = node.watch(wire::WatchRequest::default()).await?.into_inner();
+    let mut updates = node.watch(wire::WatchRequest::whole()).await?.into_inner();
     loop {
         let update = updates.message().await?.context("the node closed the stream")?;
         if let Some(map) = update.full {

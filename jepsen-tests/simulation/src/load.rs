@@ -263,7 +263,7 @@ pub async fn reconfigure(host: HostId, request: wire::ReconfigureRequest) -> boo
 }
 
 pub async fn map_from(host: HostId) -> Result<Arc<ClusterMap>, String> {
-    let request = wire::WatchRequest::default();
+    let request = wire::WatchRequest::whole();
     let mut updates = asked(host, async |mut client| client.watch(request).await).await?;
     let first = tokio::time::timeout(CALL_MAX, updates.message()).await.map_err(|_| "no map")?;
     let update = first.map_err(|status| status.message().to_owned())?.ok_or("no map")?;

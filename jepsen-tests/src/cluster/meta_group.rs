@@ -47,7 +47,7 @@ impl Cluster {
 async fn voters(address: &str) -> anyhow::Result<usize> {
     let channel = ChannelSettings::default().lazy(address)?;
     let mut client = cluster_client(channel);
-    let mut updates = client.watch(wire::WatchRequest::default()).await?.into_inner();
+    let mut updates = client.watch(wire::WatchRequest::whole()).await?.into_inner();
     let update = updates.message().await?.context("the node sent no map")?;
     let map = ClusterMap::default().updated(update)?;
     let meta = map.meta().context("the map has no meta group")?;

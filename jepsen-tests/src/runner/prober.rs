@@ -171,7 +171,7 @@ async fn watch_map(shared: &Shared, address: &str) {
 
 async fn watch_once(shared: &Shared, address: &str) -> anyhow::Result<()> {
     let mut client = cluster_client(shared.channel.lazy(address)?);
-    let mut updates = client.watch(wire::WatchRequest::default()).await?.into_inner();
+    let mut updates = client.watch(wire::WatchRequest::whole()).await?.into_inner();
     let process = shared.recorder.process();
     let mut theirs = ClusterMap::default();
     while let Some(update) = updates.message().await? {

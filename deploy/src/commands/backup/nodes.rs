@@ -112,7 +112,7 @@ async fn status(addr: &str, cert_dir: Option<&Path>) -> Result<serde_json::Value
 
 async fn probe(addr: &str, cert_dir: Option<&Path>) -> Result<()> {
     let mut node = cluster_client(channel(addr, cert_dir)?);
-    let reply = tokio::time::timeout(PROBE_TIMEOUT, node.watch(wire::WatchRequest::default())).await;
+    let reply = tokio::time::timeout(PROBE_TIMEOUT, node.watch(wire::WatchRequest::whole())).await;
     let reply = reply.with_context(|| format!("no response from node {addr}"))?;
     let Err(status) = reply else { return Ok(()) };
     let message = format!("cannot connect to node {addr}: {}", cause(&status));

@@ -109,7 +109,7 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
 pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {
     renewal::take(cert_dir, &[node.to_owned()]).await;
     let mut client = cluster_client(channel(node, cert_dir)?);
-    let first = async { client.watch(wire::WatchRequest::default()).await?.into_inner().message().await };
+    let first = async { client.watch(wire::WatchRequest::whole()).await?.into_inner().message().await };
     let update = timeout(INIT_TIMEOUT, first).await.with_context(|| format!("no response from {node}"))?;
     let update = update.map_err(|status| anyhow!("ask {node}: {}", cause(&status)))?;
     let map = update.and_then(|update| update.full).with_context(|| format!("{node} is in no cluster"))?;

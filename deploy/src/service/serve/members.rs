@@ -89,7 +89,7 @@ pub async fn refresh(certs: &Certs) -> Result<()> {
 
 /// `None` unless the node responds and has joined.
 async fn map_of(node: Channel) -> Option<ClusterMap> {
-    let mut updates = cluster_client(node).watch(wire::WatchRequest::default()).await.ok()?.into_inner();
+    let mut updates = cluster_client(node).watch(wire::WatchRequest::whole()).await.ok()?.into_inner();
     let full = updates.message().await.ok()??.full?;
     ClusterMap::try_from(full).ok().filter(|map| !map.nodes().is_empty())
 }

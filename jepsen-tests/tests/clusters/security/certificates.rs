@@ -116,7 +116,7 @@ pub async fn start(dir: &Path) -> Result<(Node, Shell)> {
 pub async fn allowed(channel: Channel) -> String {
     let mut cluster = ClusterClient::new(channel.clone());
     let errors = [
-        ("Watch", cluster.watch(wire::WatchRequest::default()).await.err()),
+        ("Watch", cluster.watch(wire::WatchRequest::whole()).await.err()),
         ("Data", DataClient::new(channel.clone()).exchange(empty()).await.err()),
         ("Status", cluster.status(wire::StatusRequest::default()).await.err()),
         ("Access", AccessClient::new(channel.clone()).change(wire::SecurityChange::default()).await.err()),

@@ -177,7 +177,7 @@ async fn a_revoked_router_is_not_ready(
 
 async fn a_revoked_client_stays_out(admin: &Shell, node: &mut Node, dir: &Path) -> Result<()> {
     let mut open = ClusterClient::new(Unchecked::channel(&node.addr, dir, "client-app")?);
-    let mut maps = open.watch(wire::WatchRequest::default()).await?.into_inner();
+    let mut maps = open.watch(wire::WatchRequest::whole()).await?.into_inner();
     for _ in 0..2 {
         admin.ok(&revoke(node, &dir.join("client-app.crt"))).await?;
     }

@@ -156,7 +156,7 @@ fn install(from: &Path, to: &Path, files: &[&str]) -> Result<()> {
 async fn rotate(cluster: &Cluster, load: &Load, live: &Path, old: &Path, new: &Path) -> Result<()> {
     let mut outdated =
         ClusterClient::new(channel(cluster.seeds().first().context("node")?, old, "admin", Role::Admin)?);
-    let mut watch = outdated.watch(wire::WatchRequest::default()).await?.into_inner();
+    let mut watch = outdated.watch(wire::WatchRequest::whole()).await?.into_inner();
     let steps: [(&Path, &[&str]); 3] = [
         (cluster.dir(), &["ca.crt"]),
         (new, &["node.crt", "node.key", "router.crt", "router.key"]),

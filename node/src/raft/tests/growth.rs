@@ -448,7 +448,7 @@ fn members_do_not_change_for_an_older_term_or_another_epoch() {
         let node = Running::start(&tasks, config(dir.path(), EngineKind::Sled, &[]));
         let mut cluster = cluster_client(ChannelSettings::default().lazy(&node.address().await).unwrap());
         cluster.init(wire::InitRequest { shards: 1, replicas: 1, ..Default::default() }).await.unwrap();
-        let mut updates = cluster.watch(wire::WatchRequest::default()).await.unwrap().into_inner();
+        let mut updates = cluster.watch(wire::WatchRequest::whole()).await.unwrap().into_inner();
         let map = updates.message().await.unwrap().unwrap().full.unwrap();
         let shard = &map.shards[0];
         let request = |term, epoch| wire::ReconfigureRequest {
@@ -492,7 +492,7 @@ fn send_broken_snapshot(
         let channel = ChannelSettings::default().lazy(&node.address().await).unwrap();
         let mut cluster = cluster_client(channel.clone());
         cluster.init(wire::InitRequest { shards: 1, replicas: 1, ..Default::default() }).await.unwrap();
-        let mut updates = cluster.watch(wire::WatchRequest::default()).await.unwrap().into_inner();
+        let mut updates = cluster.watch(wire::WatchRequest::whole()).await.unwrap().into_inner();
         let map = updates.message().await.unwrap().unwrap().full.unwrap();
         let header = wire::SnapshotHeader {
             group: GROUP.get(),

@@ -375,6 +375,13 @@ impl ClusterMap {
     }
 }
 
+impl wire::WatchRequest {
+    /// The request of a caller that has no map yet.
+    pub fn whole() -> Self {
+        Self { format: crate::format::CURRENT, ..Self::default() }
+    }
+}
+
 /// Drops the `removed` items, puts `new` ones over those with the same id, and adds the rest.
 fn replace<T, K: Ord>(items: &mut Vec<T>, removed: Vec<K>, new: Vec<T>, id: impl Fn(&T) -> K) {
     let new: BTreeMap<K, T> = new.into_iter().map(|item| (id(&item), item)).collect();
