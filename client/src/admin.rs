@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::{
-    ClusterStatus, Collection, CollectionOptions, FormatUpgrade, OperationList, OperationStatus,
-    RebalancePlan, RepairTime, Revival, Revive, StorageEngine, TimeRepairPlan,
+    ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
+    OperationStatus, RebalancePlan, RepairTime, Revival, Revive, StorageEngine, TimeRepairPlan,
 };
 use bytes::Bytes;
 use http::Method;
@@ -65,7 +65,12 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn collection(&self, name: &str) -> Result<Option<Collection>> {
-        Ok(self.describe_collection(name).await?.map(|found| found.base))
+        let operation = format!("get collection {name}");
+        let out = Outgoing::read(Method::GET, collection_target(&operation, name)?);
+        match self.typed(operation, out, Outcome::NotApplied).await {
+            Err(Error::CollectionNotFound(_)) => Ok(None),
+            result => result.map(Some),
+        }
     }
 
     /// All collections.
@@ -73,7 +78,8 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn collections(&self) -> Result<Vec<Collection>> {
-        Ok(self.describe_collections().await?.into_iter().map(|found| found.base).collect())
+        let out = Outgoing::read(Method::GET, "/admin/v1/collections".to_owned());
+        Ok(self.typed::<CollectionList>("list collections".to_owned(), out, Outcome::NotApplied).await?.items)
     }
 
     /// Deletes a collection and its documents. Returns whether it existed.

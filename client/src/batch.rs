@@ -13,7 +13,6 @@ use borough_proto::http_api::{
     BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, ReadKey,
     Record, UpdateRequest, format_ttl,
 };
-use borough_proto::problem::FullProblem;
 use borough_proto::write::TTL_NONE;
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -138,8 +137,8 @@ pub(crate) fn read_item<T: DeserializeOwned>(call: &Call, item: BatchItem) -> Re
 }
 
 /// The error of one item; nothing about it was an error of the whole request.
-pub(crate) fn failed(call: &Call, status: u16, etag: Option<String>, problem: Option<FullProblem>) -> Error {
-    let problem = problem.unwrap_or_else(|| bare_problem(status).into());
+pub(crate) fn failed(call: &Call, status: u16, etag: Option<String>, problem: Option<Problem>) -> Error {
+    let problem = problem.unwrap_or_else(|| bare_problem(status));
     Error::from_refusal(Refusal {
         current: etag.map(Etag::from),
         idempotency_key: call.idempotency_key.clone(),

@@ -1,15 +1,13 @@
 //! Errors of the client: what happened, whether a write took effect (I9), and what may be done next.
 //!
 //! Both transports end up in [`Error::from_refusal`], so an error means the same whichever way a call
-//! went. Variants are chosen from the problem's `type`, and from the status only when the type is
-//! not known to this build.
+//! went. A few problem types have their own variants, and the status decides for all others.
 
 use std::fmt;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, Problem, ProblemType};
+use borough_proto::error::{Outcome, Problem, ProblemMembers, ProblemType};
 use borough_proto::escape;
-use borough_proto::problem::{FullProblem, ProblemKind};
 
 use crate::admin::Violations;
 use crate::batch::ItemKey;
@@ -37,25 +35,13 @@ pub struct Refusal {
     pub retry_after: Option<Duration>,
     /// The document's current version, if the response included it.
     pub current: Option<Etag>,
-    /// The name of the index involved, if any.
-    pub index: Option<String>,
-    /// The name of the collection's rule that the write would break.
-    pub rule: Option<String>,
-    /// When a router got no answer from the cluster: whether a node's expired certificate is the cause.
-    pub certificate_expired: Option<bool>,
-    /// The query would be served with `scan`.
-    #[doc(hidden)]
-    pub can_scan: bool,
-    /// The filter does not fit a URL, but `:query` takes it.
-    #[doc(hidden)]
-    pub needs_query: bool,
     /// See [`Error::stopped_at`].
     pub(crate) stopped_at: Option<ItemKey>,
 }
 
 impl fmt::Display for Refusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Problem { title, status, detail, .. } = &self.problem;
+        let ProblemMembers { title, status, detail, .. } = &*self.problem;
         // The operation and the detail are escaped, because both can quote a user's key.
         write!(f, "{}: {title} ({status}): {}", escape::line(&self.operation), escape::line(detail))?;
         if let Some(key) = &self.stopped_at {
@@ -239,58 +225,28 @@ impl Error {
     /// The error that a refusal is.
     pub(crate) fn from_refusal(refusal: Refusal) -> Self {
         let refusal = Box::new(refusal);
-        let Some(kind) = refusal.problem.problem_type() else { return Self::from_kind(refusal) };
-        use ProblemType as Kind;
-        match kind {
-            Kind::DocumentNotFound | Kind::NotFound => Self::NotFound(refusal),
-            Kind::CollectionNotFound => Self::CollectionNotFound(refusal),
-            Kind::PreconditionFailed => Self::precondition_failed(refusal),
-            Kind::AlreadyExists => Self::AlreadyExists { current: refusal.current.clone(), refusal },
-            Kind::Conflict => Self::Conflict(refusal),
-            Kind::IdempotencyKeyReused => Self::IdempotencyKeyReused(refusal),
-            Kind::Unauthorized => Self::Unauthorized(refusal),
-            Kind::Forbidden => Self::Forbidden(refusal),
-            Kind::BadRequest
-            | Kind::MalformedJson
-            | Kind::BadId
-            | Kind::BadParameter
-            | Kind::BadHeader
-            | Kind::BadPageToken
-            | Kind::MethodNotAllowed
-            | Kind::TooLarge
-            | Kind::TargetTooLong
-            | Kind::HeadTooLarge
-            | Kind::UnsupportedMediaType
-            | Kind::InvalidMerge
-            | Kind::PreconditionRequired => Self::Invalid(refusal),
-            Kind::TooManyRequests => Self::RateLimited { retry_after: refusal.retry_after, refusal },
-            Kind::Unavailable | Kind::Overloaded => {
-                Self::Unavailable { retry_after: refusal.retry_after, refusal }
-            }
-            Kind::Internal | Kind::DeadlineExceeded => Self::Unknown(refusal),
-        }
-    }
-
-    /// For the problem types that [`ProblemType`] does not list.
-    fn from_kind(refusal: Box<Refusal>) -> Self {
         let field = refusal.problem.field.clone().unwrap_or_default();
-        match ProblemKind::of(&refusal.problem) {
-            Some(ProblemKind::UNIQUE_VIOLATION) => {
-                Self::Taken { index: refusal.index.clone().unwrap_or_default(), field, refusal }
+        use ProblemType as Kind;
+        match refusal.problem.problem_type() {
+            Some(Kind::CollectionNotFound) => Self::CollectionNotFound(refusal),
+            Some(Kind::AlreadyExists) => Self::AlreadyExists { current: refusal.current.clone(), refusal },
+            Some(Kind::IdempotencyKeyReused) => Self::IdempotencyKeyReused(refusal),
+            Some(Kind::UniqueViolation) => {
+                Self::Taken { index: refusal.problem.index.clone().unwrap_or_default(), field, refusal }
             }
-            Some(ProblemKind::OUT_OF_BOUNDS) => Self::OutOfBounds { field, refusal },
-            Some(ProblemKind::RULE_VIOLATION) => {
-                Self::RuleViolation { rule: refusal.rule.clone().unwrap_or_default(), refusal }
+            Some(Kind::OutOfBounds) => Self::OutOfBounds { field, refusal },
+            Some(Kind::RuleViolation) => {
+                Self::RuleViolation { rule: refusal.problem.rule.clone().unwrap_or_default(), refusal }
             }
-            Some(ProblemKind::POSITION_EXPIRED) => Self::PositionExpired(refusal),
-            Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED | ProblemKind::PARTITION_QUOTA_EXCEEDED) => {
+            Some(Kind::PositionExpired) => Self::PositionExpired(refusal),
+            Some(Kind::CollectionQuotaExceeded | Kind::PartitionQuotaExceeded) => {
                 Self::QuotaExceeded(refusal)
             }
             _ => Self::from_status(refusal),
         }
     }
 
-    /// For problems of a newer build, and for answers of whatever stands in front of the routers.
+    /// For the other types, those of a newer build, and answers of whatever stands in front of the routers.
     fn from_status(refusal: Box<Refusal>) -> Self {
         match refusal.problem.status {
             401 => Self::Unauthorized(refusal),
@@ -376,8 +332,7 @@ impl Error {
         self.problem().map(|problem| problem.status)
     }
 
-    /// The problem details (RFC 9457). [`ProblemKind::of`](crate::ProblemKind::of) identifies every problem type,
-    /// including those that [`ProblemType`] lacks.
+    /// The problem details (RFC 9457). [`Problem::problem_type`] identifies the problem.
     pub fn problem(&self) -> Option<&Problem> {
         self.refusal().map(|refusal| &refusal.problem)
     }
@@ -512,18 +467,11 @@ const RETRY_AFTER_DEFAULT: Duration = Duration::from_secs(1);
 
 impl Refusal {
     /// A refusal without an answer's headers; one that a retry helps says when to try again.
-    pub(crate) fn new(operation: &str, problem: impl Into<FullProblem>) -> Self {
-        let FullProblem { base: problem, index, rule, certificate_expired, can_scan, needs_query, .. } =
-            problem.into();
+    pub(crate) fn new(operation: &str, problem: Problem) -> Self {
         let retry_after = matches!(problem.status, 429 | 503).then_some(RETRY_AFTER_DEFAULT);
         Self {
             operation: operation.to_owned(),
-            problem: *problem,
-            index,
-            rule,
-            certificate_expired,
-            can_scan,
-            needs_query,
+            problem,
             request_id: None,
             idempotency_key: None,
             retry_after,
@@ -555,6 +503,11 @@ mod tests {
             Error::RateLimited { .. } => "RateLimited",
             Error::Unavailable { .. } => "Unavailable",
             Error::Unknown(_) => "Unknown",
+            Error::Taken { .. } => "Taken",
+            Error::OutOfBounds { .. } => "OutOfBounds",
+            Error::RuleViolation { .. } => "RuleViolation",
+            Error::PositionExpired(_) => "PositionExpired",
+            Error::QuotaExceeded(_) => "QuotaExceeded",
             other => panic!("not a refusal: {other:?}"),
         };
         (name, error.is_retryable())
@@ -590,6 +543,29 @@ mod tests {
             (ProblemType::Unavailable, "Unavailable", true),
             (ProblemType::Overloaded, "Unavailable", true),
             (ProblemType::DeadlineExceeded, "Unknown", true),
+            (ProblemType::NoIndex, "Invalid", false),
+            (ProblemType::QueryTooCostly, "Invalid", false),
+            (ProblemType::WriteTooCostly, "Invalid", false),
+            (ProblemType::TooManyShards, "Invalid", false),
+            (ProblemType::LeaseExpired, "Invalid", false),
+            (ProblemType::IndexValue, "Invalid", false),
+            (ProblemType::NotANumber, "Invalid", false),
+            (ProblemType::NotAnArray, "Invalid", false),
+            (ProblemType::ChangesNotRecorded, "Conflict", false),
+            (ProblemType::MissingReference, "Conflict", false),
+            (ProblemType::StillReferenced, "Conflict", false),
+            (ProblemType::CascadeTooLarge, "Conflict", false),
+            (ProblemType::OutdatedNode, "Conflict", false),
+            (ProblemType::UniqueViolation, "Taken", false),
+            (ProblemType::OutOfBounds, "OutOfBounds", false),
+            (ProblemType::RuleViolation, "RuleViolation", false),
+            (ProblemType::PositionExpired, "PositionExpired", false),
+            (ProblemType::ChangesFull, "Unavailable", true),
+            (ProblemType::IndexBuilding, "Unavailable", true),
+            (ProblemType::Restoring, "Unavailable", true),
+            (ProblemType::Contended, "Unavailable", true),
+            (ProblemType::CollectionQuotaExceeded, "QuotaExceeded", false),
+            (ProblemType::PartitionQuotaExceeded, "QuotaExceeded", false),
         ];
         for kind in ProblemType::ALL {
             let row = table.iter().find(|row| row.0 == *kind);
@@ -601,8 +577,8 @@ mod tests {
     #[test]
     fn unknown_problem_types_are_told_apart_by_status() {
         let of = |status: u16| {
-            let problem =
-                Problem { kind: "urn:other".into(), status, ..Problem::new(ProblemType::Internal, "") };
+            let mut problem = Problem::new(ProblemType::Internal, "");
+            (problem.kind, problem.status) = ("urn:other".into(), status);
             Error::from_refusal(Refusal::new("get users/1", problem))
         };
         assert!(matches!(of(401), Error::Unauthorized(_)));

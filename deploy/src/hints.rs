@@ -1,6 +1,6 @@
 //! Turns client errors into advice in terms of commands and flags.
 
-use borough_client::{Error, ProblemKind};
+use borough_client::{Error, ProblemType};
 use borough_proto::http_client::BadCertificate;
 
 const CHECK_ADDRESS: &str = "check that --router or BOROUGH_ROUTER points at a running router";
@@ -32,14 +32,14 @@ fn hint(error: &Error) -> Option<&'static str> {
         // If the router has answered, its address is right.
         Error::DeadlineExceeded { last: Some(last), .. } => return hint(last),
         Error::DeadlineExceeded { .. } | Error::NotBorough(_) => CHECK_ADDRESS,
-        Error::Invalid(refusal) if refusal.can_scan => {
+        Error::Invalid(refusal) if refusal.problem.can_scan => {
             "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
              to read the whole collection, add --scan"
         }
-        Error::Invalid(refusal) if refusal.needs_query || advises_query(&refusal.problem.detail) => {
+        Error::Invalid(refusal) if refusal.problem.needs_query || advises_query(&refusal.problem.detail) => {
             "`borough query COLLECTION --filter ... --scan` needs no index, and counts with --total-size"
         }
-        Error::Invalid(refusal) if refusal.problem.kind == ProblemKind::NO_INDEX.urn() => {
+        Error::Invalid(refusal) if refusal.problem.kind == ProblemType::NoIndex.urn() => {
             "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
         }
         Error::Invalid(refusal) => match (refusal.problem.status, refusal.problem.field.as_deref()) {

@@ -8,7 +8,6 @@ use borough_client::{Client, ClientBuilder};
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::problem::ProblemKind;
 pub use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::Value;
@@ -274,8 +273,8 @@ impl Call<'_> {
     ///
     /// # Errors
     /// Any other answer, in full.
-    pub async fn refused(self, kind: impl Into<ProblemKind> + Copy) -> anyhow::Result<Problem> {
-        self.send_for(kind.into().status()).await?.refused_as(&[kind])
+    pub async fn refused(self, kind: ProblemType) -> anyhow::Result<Problem> {
+        self.send_for(kind.status()).await?.refused_as(&[kind])
     }
 }
 
@@ -334,7 +333,7 @@ impl Answer {
         ensure!(problem.status == status, "the problem's status differs from the answer's: {self}");
         ensure!(!problem.kind.is_empty() && !problem.title.is_empty(), "empty type or title: {self}");
         ensure!(!problem.detail.is_empty(), "empty detail: {self}");
-        let kind = ProblemKind::of(&problem).with_context(|| format!("unknown type: {self}"))?;
+        let kind = ProblemType::of(&problem).with_context(|| format!("unknown type: {self}"))?;
         ensure!(kind.status() == status, "the type belongs to status {}: {self}", kind.status());
         if status == 503 || status == 429 {
             ensure!(self.header("retry-after").is_some(), "no Retry-After: {self}");
@@ -346,15 +345,14 @@ impl Answer {
     ///
     /// # Errors
     /// Any other answer, in full.
-    pub fn refused_as(&self, kinds: &[impl Into<ProblemKind> + Copy]) -> anyhow::Result<Problem> {
-        let kinds: Vec<ProblemKind> = kinds.iter().map(|&kind| kind.into()).collect();
+    pub fn refused_as(&self, kinds: &[ProblemType]) -> anyhow::Result<Problem> {
         ensure!(
             kinds.iter().any(|kind| kind.status() == self.status),
             "expected {:?}: {self}",
             kinds.iter().map(|kind| (kind.status(), kind.urn())).collect::<Vec<_>>()
         );
         let problem = self.problem(self.status)?;
-        let found = ProblemKind::of(&problem);
+        let found = ProblemType::of(&problem);
         ensure!(kinds.iter().any(|kind| Some(*kind) == found), "expected one of {kinds:?}: {self}");
         ensure!(problem.outcome == Outcome::NotApplied, "outcome: {self}");
         Ok(problem)

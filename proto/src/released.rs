@@ -13,7 +13,7 @@ pub use crate::contract::health::{build_info, conditions, diagnostics, doctor};
 pub use crate::contract::limits;
 #[cfg(feature = "openapi")]
 pub use crate::contract::rest::openapi;
-pub use crate::contract::rest::{error, etags, http_api, place, problem};
+pub use crate::contract::rest::{error, etags, http_api, place};
 #[doc(hidden)]
 pub use crate::contract::text::{age, escape};
 pub use crate::contract::text::{secret, units};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::changes::ChangesError;
 use borough_proto::http_api::format_time;
-use borough_proto::problem::ProblemKind;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -69,7 +68,7 @@ impl Watches {
 
 /// 410 for a position that the feed cannot continue from.
 pub fn expired(cause: &str) -> Refusal {
-    Refusal::new(ProblemKind::POSITION_EXPIRED, cause)
+    Refusal::new(ProblemType::PositionExpired, cause)
         .detail("start again without the token, and use from=documents to rebuild your copy")
 }
 
@@ -78,7 +77,7 @@ pub fn not_recorded(name: &str) -> Refusal {
     let detail = format!(
         "changes are not recorded; turn that on with `borough collection changes {name} after` or PUT /admin/v1/collections/{name}"
     );
-    Refusal::new(ProblemKind::CHANGES_NOT_RECORDED, detail)
+    Refusal::new(ProblemType::ChangesNotRecorded, detail)
 }
 
 /// The problem for a failed read of the collection `name`.

@@ -17,7 +17,6 @@ use borough_proto::listen::lobby::SharedBody;
 use bytes::Bytes;
 use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
-use utoipa::openapi::schema::{OneOfBuilder, SchemaType, Type};
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ObjectBuilder, Ref, RefOr, Schema};
 use utoipa::{Modify, OpenApi, PartialSchema as _};
@@ -178,52 +177,13 @@ impl Modify for AddedMembers {
             let sizes = ObjectBuilder::new().additional_properties(Some(u64::schema()));
             status.properties.insert("otherBytes".to_owned(), sizes.into());
         }
-        if let Some(RefOr::T(Schema::Object(problem))) = schemas.get_mut("Problem") {
-            problem.properties.insert("index".to_owned(), String::schema());
-            problem.properties.insert("rule".to_owned(), String::schema());
-            problem.properties.insert("oldest".to_owned(), String::schema());
-            problem.properties.insert("certificateExpired".to_owned(), bool::schema());
-            problem.properties.insert("canScan".to_owned(), bool::schema());
-            problem.properties.insert("needsQuery".to_owned(), bool::schema());
-            problem
+        if let (Some(RefOr::T(Schema::Object(options))), RefOr::T(Schema::Object(patch))) =
+            (schemas.get_mut("CollectionOptions"), http_api::CollectionPatch::schema())
+        {
+            let kept = ["changes", "maxBytes", "maxPartitionBytes", "rules"];
+            options
                 .properties
-                .insert("suggestedIndex".to_owned(), Ref::from_schema_name("IndexDefinition").into());
-        }
-        for name in ["Collection", "CollectionOptions"] {
-            if let Some(RefOr::T(Schema::Object(collection))) = schemas.get_mut(name) {
-                let changes = OneOfBuilder::new()
-                    .item(Ref::from_schema_name("ChangeOptions"))
-                    .item(ObjectBuilder::new().schema_type(Type::Null))
-                    .description(Some("Records changes; `null` stops that. A `PUT` without it keeps it, and a `PUT` with nothing else keeps the other options."));
-                collection.properties.insert("changes".to_owned(), changes.into());
-                let rules = ObjectBuilder::new()
-                    .schema_type(SchemaType::from_iter([Type::Object, Type::Null]))
-                    .additional_properties(Some(String::schema()))
-                    .description(Some("Up to 16 conditions, by name, on the document that a write would store. They are replaced as a whole, and `null` removes them. A `PUT` without them keeps them."));
-                collection.properties.insert("rules".to_owned(), rules.into());
-                if name == "Collection" {
-                    let warnings = utoipa::openapi::ArrayBuilder::new().items(String::schema()).description(
-                        Some("Only in the response to a change: the likely mistakes in new rules."),
-                    );
-                    collection.properties.insert("warnings".to_owned(), warnings.into());
-                    let restoring = ObjectBuilder::new().schema_type(Type::Boolean).description(Some(
-                        "Only while it belongs to an unfinished restore, so that requests to it get 503.",
-                    ));
-                    collection.properties.insert("restoring".to_owned(), restoring.into());
-                }
-                for (name, what) in
-                    [("maxBytes", "the collection"), ("maxPartitionBytes", "each id's documents")]
-                {
-                    let description = format!(
-                        "A quota for {what}; `null` removes it. A `PUT` without it keeps it, and a `PUT` with only quotas, `rules` and `changes` keeps the other options."
-                    );
-                    let quota = ObjectBuilder::new()
-                        .schema_type(SchemaType::from_iter([Type::Integer, Type::Null]))
-                        .minimum(Some(1))
-                        .description(Some(description));
-                    collection.properties.insert(name.to_owned(), quota.into());
-                }
-            }
+                .extend(patch.properties.into_iter().filter(|(name, _)| kept.contains(&name.as_str())));
         }
         if let (Some(RefOr::T(Schema::Object(op))), RefOr::T(Schema::Object(full))) =
             (schemas.get_mut("TransactOp"), http_api::TransactionOp::schema())

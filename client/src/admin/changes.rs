@@ -1,9 +1,9 @@
-//! Changing single options of collections, and reading all of them.
+//! Changing single options of collections.
 
 use std::collections::BTreeMap;
 
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{ChangeOptions, CollectionDetails, CollectionPatch, Images};
+use borough_proto::http_api::{ChangeOptions, Collection, CollectionPatch, Images};
 use http::header::IF_MATCH;
 use http::{HeaderValue, Method};
 
@@ -17,11 +17,7 @@ impl Admin {
     ///
     /// # Errors
     /// As for [`Self::put_collection`].
-    pub async fn put_collection_with(
-        &self,
-        name: &str,
-        options: &CollectionPatch,
-    ) -> Result<CollectionDetails> {
+    pub async fn put_collection_with(&self, name: &str, options: &CollectionPatch) -> Result<Collection> {
         let operation = format!("put collection {name}");
         let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
         let out = out.json(encode(&operation, options)?);
@@ -33,21 +29,21 @@ impl Admin {
     /// # Errors
     /// [`Error::CollectionNotFound`]; [`Error::Conflict`] when the sort key differs, a subscription needs the
     /// changes, or a node is too old.
-    pub async fn patch_collection(&self, name: &str, patch: &CollectionPatch) -> Result<CollectionDetails> {
+    pub async fn patch_collection(&self, name: &str, patch: &CollectionPatch) -> Result<Collection> {
         let result = self.send_patch(name, patch).await;
         let kind = result.as_ref().err().and_then(Error::problem).and_then(|problem| problem.problem_type());
         if patch.rule_changes.is_empty() || kind != Some(ProblemType::MalformedJson) {
             return result;
         }
         // A router of release 0.7 can only replace all rules.
-        let Some(current) = self.describe_collection(name).await? else { return result };
+        let Some(current) = self.collection(name).await? else { return result };
         let mut whole = patch.clone();
         whole.resolve_rules(current.rules);
         whole.rule_changes.clear();
         self.send_patch(name, &whole).await
     }
 
-    async fn send_patch(&self, name: &str, patch: &CollectionPatch) -> Result<CollectionDetails> {
+    async fn send_patch(&self, name: &str, patch: &CollectionPatch) -> Result<Collection> {
         let operation = format!("patch collection {name}");
         let out = Outgoing::write(Method::PATCH, collection_target(&operation, name)?).repeatable();
         let out = out.json(encode(&operation, patch)?);
@@ -58,7 +54,7 @@ impl Admin {
     ///
     /// # Errors
     /// [`Error::PreconditionFailed`] when there is no such collection; [`Error::Conflict`] when a node is too old.
-    pub async fn set_changes(&self, name: &str, images: Option<Images>) -> Result<CollectionDetails> {
+    pub async fn set_changes(&self, name: &str, images: Option<Images>) -> Result<Collection> {
         self.set_option(name, "changes", serde_json::json!(images.map(ChangeOptions::from))).await
     }
 
@@ -66,7 +62,7 @@ impl Admin {
     ///
     /// # Errors
     /// As for [`Self::set_changes`].
-    pub async fn set_max_bytes(&self, name: &str, bytes: Option<u64>) -> Result<CollectionDetails> {
+    pub async fn set_max_bytes(&self, name: &str, bytes: Option<u64>) -> Result<Collection> {
         self.set_option(name, "maxBytes", bytes.into()).await
     }
 
@@ -74,7 +70,7 @@ impl Admin {
     ///
     /// # Errors
     /// As for [`Self::set_changes`].
-    pub async fn set_max_partition_bytes(&self, name: &str, bytes: Option<u64>) -> Result<CollectionDetails> {
+    pub async fn set_max_partition_bytes(&self, name: &str, bytes: Option<u64>) -> Result<Collection> {
         self.set_option(name, "maxPartitionBytes", bytes.into()).await
     }
 
@@ -83,7 +79,7 @@ impl Admin {
     ///
     /// # Errors
     /// As for [`Self::set_changes`]; [`Error::Invalid`] for a name or a condition that is wrong.
-    pub async fn set_rules(&self, name: &str, rules: &BTreeMap<String, String>) -> Result<CollectionDetails> {
+    pub async fn set_rules(&self, name: &str, rules: &BTreeMap<String, String>) -> Result<Collection> {
         self.set_option(name, "rules", serde_json::json!(rules)).await
     }
 
@@ -96,48 +92,17 @@ impl Admin {
         &self,
         name: &str,
         changes: BTreeMap<String, Option<String>>,
-    ) -> Result<CollectionDetails> {
+    ) -> Result<Collection> {
         let mut patch = CollectionPatch::default();
         patch.rule_changes = changes;
         self.patch_collection(name, &patch).await
     }
 
-    async fn set_option(
-        &self,
-        name: &str,
-        option: &str,
-        value: serde_json::Value,
-    ) -> Result<CollectionDetails> {
+    async fn set_option(&self, name: &str, option: &str, value: serde_json::Value) -> Result<Collection> {
         let operation = format!("set the {option} option of {name}");
         let body = encode(&operation, &serde_json::json!({option: value}))?;
         let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
         let out = out.header(IF_MATCH, HeaderValue::from_static("*")).json(body);
         self.typed(operation, out, Outcome::Applied).await
-    }
-
-    /// Like [`Self::collection`], including `changes`, the quotas and the rules.
-    ///
-    /// # Errors
-    /// When the request fails or times out.
-    pub async fn describe_collection(&self, name: &str) -> Result<Option<CollectionDetails>> {
-        let operation = format!("get collection {name}");
-        let out = Outgoing::read(Method::GET, collection_target(&operation, name)?);
-        match self.typed(operation, out, Outcome::NotApplied).await {
-            Err(Error::CollectionNotFound(_)) => Ok(None),
-            result => result.map(Some),
-        }
-    }
-
-    /// Like [`Self::collections`], including `changes`, the quotas and the rules.
-    ///
-    /// # Errors
-    /// When the request fails or times out.
-    pub async fn describe_collections(&self) -> Result<Vec<CollectionDetails>> {
-        #[derive(serde::Deserialize)]
-        struct CollectionList {
-            items: Vec<CollectionDetails>,
-        }
-        let out = Outgoing::read(Method::GET, "/admin/v1/collections".to_owned());
-        Ok(self.typed::<CollectionList>("list collections".to_owned(), out, Outcome::NotApplied).await?.items)
     }
 }

@@ -8,7 +8,6 @@
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::key::hash_id;
-use borough_proto::problem::ProblemKind;
 use tokio::time::Instant;
 
 use super::{Item, ItemAction, send};
@@ -47,7 +46,7 @@ pub(super) async fn resend(
             Err(error) => {
                 let problem = problem_of(&error);
                 reply.status = problem.status;
-                reply.problem = Some(problem.into());
+                reply.problem = Some(problem);
             }
         }
     }
@@ -66,7 +65,7 @@ fn may_resend(replies: &[BatchItem], deletes: &[bool], position: usize) -> bool 
 }
 
 fn is_too_costly(reply: &BatchItem) -> bool {
-    reply.problem.as_deref().and_then(ProblemKind::of) == Some(ProblemKind::WRITE_TOO_COSTLY)
+    reply.problem.as_ref().and_then(ProblemType::of) == Some(ProblemType::WriteTooCostly)
 }
 
 /// Whether the write can neither be on its way nor be applied by a repeat. Statuses from 429 up invite a repeat.
@@ -89,8 +88,6 @@ fn problem_of(error: &Error) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::problem::FullProblem;
-
     use super::*;
 
     #[test]
@@ -108,8 +105,8 @@ mod tests {
         ] {
             let reply = |&(sort, status): &(&str, u16)| {
                 let problem = match status {
-                    400 => Some(FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, "")),
-                    504 => Some(FullProblem::new(ProblemType::DeadlineExceeded, "")),
+                    400 => Some(Problem::new(ProblemType::WriteTooCostly, "")),
+                    504 => Some(Problem::new(ProblemType::DeadlineExceeded, "")),
                     _ => None,
                 };
                 BatchItem {

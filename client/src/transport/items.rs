@@ -1,6 +1,6 @@
 //! The items of batches and transactions. Their public counterparts in `http_api` are exhaustive and lack newer members.
 
-use borough_proto::problem::FullProblem;
+use borough_proto::error::Problem;
 use serde::Deserialize;
 
 use crate::document::Json;
@@ -18,5 +18,5 @@ pub(crate) struct BatchItem {
     pub etag: Option<String>,
     pub document: Option<Json>,
     pub expanded: Option<Json>,
-    pub problem: Option<FullProblem>,
+    pub problem: Option<Problem>,
 }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::UpdateRequest;
-use borough_proto::problem::ProblemKind;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -166,10 +165,9 @@ fn repeated(search: &Search<Value>) -> Search<Value> {
 
 /// Whether a deletion may succeed once the documents that refer to its own are gone.
 fn is_due_to_referrers(error: &Error) -> bool {
-    let kinds =
-        [ProblemKind::STILL_REFERENCED, ProblemKind::CASCADE_TOO_LARGE, ProblemKind::WRITE_TOO_COSTLY];
+    let kinds = [ProblemType::StillReferenced, ProblemType::CascadeTooLarge, ProblemType::WriteTooCostly];
     error.outcome() == Outcome::NotApplied
-        && error.problem().and_then(ProblemKind::of).is_some_and(|kind| kinds.contains(&kind))
+        && error.problem().and_then(ProblemType::of).is_some_and(|kind| kinds.contains(&kind))
 }
 
 impl Progress {

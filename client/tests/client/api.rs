@@ -273,7 +273,8 @@ async fn a_batch_of_the_largest_documents_is_read() {
 
 #[tokio::test]
 async fn a_transaction_is_sent_whole_and_names_what_failed() {
-    let failed = Problem { op: Some(1), ..Problem::new(ProblemType::PreconditionFailed, "") };
+    let mut failed = Problem::new(ProblemType::PreconditionFailed, "");
+    failed.op = Some(1);
     let done = json!({"items": [
         {"id": "ann", "sort": "s", "status": 201, "etag": "\"2\""},
         {"id": "ann", "status": 200, "etag": "\"2\""},

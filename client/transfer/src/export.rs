@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json, Listing};
-use borough_proto::http_api::{CollectionDetails, Record};
+use borough_proto::http_api::{Collection, Record};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::cli::ExportArgs;
@@ -79,7 +79,7 @@ async fn single_document(
 
 /// A collection of a full export.
 struct Section<'a> {
-    details: &'a CollectionDetails,
+    details: &'a Collection,
     indexes: Vec<NamedIndex>,
     references: References,
 }
@@ -88,10 +88,10 @@ struct Section<'a> {
 fn targets_first(mut left: Vec<Section<'_>>) -> Vec<Section<'_>> {
     let mut ordered = Vec::new();
     while !left.is_empty() {
-        let is_left = |name: &str| left.iter().any(|section| section.details.base.name == name);
+        let is_left = |name: &str| left.iter().any(|section| section.details.name == name);
         let is_free = |section: &Section<'_>| {
             let mut enforced = section.references.values().filter(|reference| reference.on_delete.is_some());
-            enforced.all(|reference| reference.to == section.details.base.name || !is_left(&reference.to))
+            enforced.all(|reference| reference.to == section.details.name || !is_left(&reference.to))
         };
         // A cycle can start anywhere.
         let next = left.iter().position(is_free).unwrap_or_default();
@@ -103,13 +103,9 @@ fn targets_first(mut left: Vec<Section<'_>>) -> Vec<Section<'_>> {
 async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
     let census = Census::take(&client.admin()).await;
     let collections = match &args.collection {
-        None => client.admin().describe_collections().await?,
+        None => client.admin().collections().await?,
         Some(name) => vec![
-            client
-                .admin()
-                .describe_collection(name)
-                .await?
-                .with_context(|| format!("no such collection: {name}"))?,
+            client.admin().collection(name).await?.with_context(|| format!("no such collection: {name}"))?,
         ],
     };
     // A standby refuses to list documents, but it may have no collection to ask for.
@@ -122,26 +118,25 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     let mut sections = Vec::new();
     for details in &collections {
         let indexes = indexes(client, details, &census).await?;
-        let references = references(client, &details.base.name, &census).await?;
+        let references = references(client, &details.name, &census).await?;
         sections.push(Section { details, indexes, references });
     }
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
     write(Line::BoroughExport { version: format::VERSION, all: args.all })?;
     let mut documents = 0;
     for Section { details, indexes, references } in targets_first(sections) {
-        let CollectionDetails { base: collection, changes, .. } = details;
         write(Line::Collection {
-            name: collection.name.clone(),
-            options: format::options(collection),
-            changes: *changes,
+            name: details.name.clone(),
+            options: format::options(details),
+            changes: details.changes,
             quotas: format::Quotas::of(details),
             rules: details.rules.clone(),
             indexes,
             references,
         })?;
-        let mut records = match single_document(client, &collection.name, args).await? {
+        let mut records = match single_document(client, &details.name, args).await? {
             Some(records) => stream::iter(records).map(Ok).boxed(),
-            None => pages(client, &collection.name, args).deadline(PAGE_DEADLINE).records().boxed(),
+            None => pages(client, &details.name, args).deadline(PAGE_DEADLINE).records().boxed(),
         };
         while let Some(record) = records.try_next().await.map_err(explain)? {
             write(Line::Record(record))?;
@@ -151,8 +146,8 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     write(Line::End { collections: collections.len() as u64, documents })
 }
 
-async fn indexes(client: &Client, details: &CollectionDetails, census: &Census) -> Result<Vec<NamedIndex>> {
-    let collection = &details.base.name;
+async fn indexes(client: &Client, details: &Collection, census: &Census) -> Result<Vec<NamedIndex>> {
+    let collection = &details.name;
     let indexes = client.admin().indexes(collection).await.map_err(|error| {
         if omitted::is_unknown_route(&error) {
             anyhow::anyhow!("the router is too old for a full export: upgrade it first")

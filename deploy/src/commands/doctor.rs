@@ -100,7 +100,7 @@ async fn tokens(admin: &Admin) -> Option<(TokenList, bool)> {
 fn certificate_expired(error: &Error) -> Option<bool> {
     match error {
         Error::DeadlineExceeded { last, .. } => certificate_expired(last.as_deref()?),
-        other => other.refusal()?.certificate_expired,
+        other => other.problem()?.certificate_expired,
     }
 }
 

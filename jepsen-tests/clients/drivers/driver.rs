@@ -409,7 +409,7 @@ fn reply(result: Result<Value>) -> Value {
         "type": problem.and_then(|problem| problem.kind.strip_prefix("urn:borough:problem:")),
         "field": problem.and_then(|problem| problem.field.as_ref()),
         "op": problem.and_then(|problem| problem.op),
-        "rule": error.refusal().and_then(|refusal| refusal.rule.as_ref()),
+        "rule": error.problem().and_then(|problem| problem.rule.as_ref()),
         "count": count,
         "id": error.stopped_at().map(|key| key.id()),
         "key": error.idempotency_key(),

@@ -6,8 +6,8 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Documents, Point, RestoreOptions, Storage, Worker};
 use borough_backup::{connect, read_documents, restore};
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{format_time, headers};
-use borough_proto::problem::ProblemKind;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -152,7 +152,7 @@ async fn compare(http: &Http, documents: &Documents) -> Result<()> {
         );
         if stored.get("key").is_some_and(Value::is_string) {
             http.put(&format!("/v1/{COLLECTION}/other"), &stored)
-                .refused(ProblemKind::UNIQUE_VIOLATION)
+                .refused(ProblemType::UniqueViolation)
                 .await?;
         }
     }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use borough::settings::reference::{Format, render};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -89,7 +89,8 @@ struct Explanation {
 }
 
 fn errors() -> Result<String> {
-    let mut kinds: Vec<_> = ProblemKind::all()
+    let mut kinds: Vec<_> = ProblemType::ALL
+        .iter()
         .map(|kind| (kind.status(), kind.urn().trim_start_matches("urn:borough:problem:")))
         .collect();
     kinds.sort_unstable();

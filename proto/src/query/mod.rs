@@ -19,8 +19,7 @@ pub use planner::{aggregate, plan, search};
 pub(crate) use planner::{arrays, shape};
 pub use projection::Projection;
 
-use crate::error::ProblemType;
-use crate::problem::{FullProblem, ProblemKind};
+use crate::error::{Problem, ProblemType};
 
 /// A member of a request that is not acceptable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -44,8 +43,8 @@ impl Invalid {
     }
 }
 
-impl FullProblem {
-    pub fn invalid(kind: impl Into<ProblemKind>, invalid: Invalid) -> Self {
+impl Problem {
+    pub fn invalid(kind: ProblemType, invalid: Invalid) -> Self {
         let mut problem = Self::new(kind, invalid.to_string());
         problem.field = Some(invalid.field);
         problem.limit = invalid.limit.map(|limit| limit as u64);
@@ -53,7 +52,7 @@ impl FullProblem {
     }
 }
 
-impl From<Invalid> for FullProblem {
+impl From<Invalid> for Problem {
     fn from(invalid: Invalid) -> Self {
         Self::invalid(ProblemType::BadRequest, invalid)
     }

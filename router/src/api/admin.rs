@@ -19,10 +19,9 @@ use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::format::{self, Feature};
 use borough_proto::http_api::headers::MERGE_PATCH;
-use borough_proto::http_api::{CollectionDetails, CollectionPatch, parse_ttl, valid_collection_name};
+use borough_proto::http_api::{Collection, CollectionPatch, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
 use borough_proto::positions::HashRange;
-use borough_proto::problem::ProblemKind;
 use borough_proto::{ClusterMap, unconfirmed, wire};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
@@ -65,7 +64,7 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
     match call.head.method {
         Method::GET | Method::HEAD => {
             let info = call.collection(name).await?;
-            Ok(json_value(StatusCode::OK, &CollectionDetails::new(&info, &*call.map().await?)))
+            Ok(json_value(StatusCode::OK, &Collection::new(&info, &*call.map().await?)))
         }
         Method::PUT => put(call, body, name).await,
         Method::PATCH => patch(call, body, name).await,
@@ -244,7 +243,7 @@ async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -
     if let Some(rules) = rules_of(options) {
         rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
     }
-    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))
+    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))
 }
 
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
@@ -261,7 +260,7 @@ async fn finish(
     if let Some(changes) = options.changes {
         set_changes(call, info, changes.map(|changes| changes.images.into())).await?;
     }
-    let mut details = CollectionDetails::new(info, &call.app.forwarder.watch().map());
+    let mut details = Collection::new(info, &call.app.forwarder.watch().map());
     details.warnings = warnings;
     Ok(json_value(status, &details))
 }
@@ -361,8 +360,7 @@ async fn set_changes(
     let change = wire::SetChanges { collection: info.id, images: images.map(Into::into) };
     let reply = call.app.cluster.record_changes(change, call.deadline).await?;
     if !reply.refused.is_empty() {
-        let kind =
-            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
         return Err(Refusal::new(kind, reply.refused).field("changes"));
     }
     reached(call, reply.epoch).await?;

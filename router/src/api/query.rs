@@ -5,10 +5,9 @@ pub mod page_token;
 pub mod search;
 
 use axum::response::Response;
-use borough_proto::error::ProblemType;
+use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::reader::{ReadContext, Reader, Selected};
 use borough_proto::exchange::{Answer, ForwardError, Why};
-use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::query::search::UrlPlan;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
@@ -48,7 +47,7 @@ impl ReadContext for Reading<'_> {
         self.call.caller.readable_ids(collection)
     }
 
-    fn admit_batch(&self, is_first: bool) -> Result<(), FullProblem> {
+    fn admit_batch(&self, is_first: bool) -> Result<(), Problem> {
         super::read::expand::count_batch(self.call, is_first).map_err(Refusal::into_problem)
     }
 
@@ -172,8 +171,8 @@ pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> R
 }
 
 /// Adds the route's own parameters to a refusal, in case a `FIELD=VALUE` is a misspelling of one.
-fn with_supported(mut problem: FullProblem, query: &Query) -> FullProblem {
-    if ProblemKind::of(&problem) == Some(ProblemType::BadParameter.into()) && !query.supported.is_empty() {
+fn with_supported(mut problem: Problem, query: &Query) -> Problem {
+    if ProblemType::of(&problem) == Some(ProblemType::BadParameter) && !query.supported.is_empty() {
         problem.detail += &format!(" (supported here besides fields: {})", query.supported.join(", "));
     }
     problem
@@ -186,7 +185,7 @@ pub struct Planner<'a, F> {
     pub plan: F,
 }
 
-impl<P, F: Fn() -> Result<P, FullProblem>> Planner<'_, F> {
+impl<P, F: Fn() -> Result<P, Problem>> Planner<'_, F> {
     /// Plans the query, and refreshes the map before a refusal, because the index may have become ready just now.
     pub async fn plan(&self) -> Result<P, Refusal> {
         if let Ok(plan) = (self.plan)() {
@@ -204,7 +203,7 @@ impl<P, F: Fn() -> Result<P, FullProblem>> Planner<'_, F> {
             _ if !exists => error.into(),
             Err(problem) => problem.into(),
             Ok(_) if error.why == Why::UnknownCollection => {
-                Refusal::new(ProblemKind::INDEX_BUILDING, "the collection's indexes changed during the query")
+                Refusal::new(ProblemType::IndexBuilding, "the collection's indexes changed during the query")
             }
             Ok(_) => error.into(),
         }

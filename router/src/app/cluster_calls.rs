@@ -11,7 +11,6 @@ use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_expired_certificate};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::local::OWN_ADDRESS;
-use borough_proto::problem::ProblemKind;
 use borough_proto::wire::revivals_client::RevivalsClient;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use borough_proto::wire::{self, access_client::AccessClient, cluster_client::ClusterClient};
@@ -147,9 +146,9 @@ impl ClusterCalls {
         };
         let reply = self.call(changes, deadline, ask).await?;
         let kind = match reply.result() {
-            OperateResult::NotFound => ProblemType::NotFound.into(),
-            OperateResult::Refused if matches!(call, Call::RaiseFormat(_)) => ProblemKind::OUTDATED_NODE,
-            OperateResult::Refused => ProblemType::Conflict.into(),
+            OperateResult::NotFound => ProblemType::NotFound,
+            OperateResult::Refused if matches!(call, Call::RaiseFormat(_)) => ProblemType::OutdatedNode,
+            OperateResult::Refused => ProblemType::Conflict,
             OperateResult::Ok | OperateResult::Unspecified => return Ok(reply),
         };
         if matches!(call, Call::Reshard(_)) && in_doubt.load(Ordering::Relaxed) > 0 {

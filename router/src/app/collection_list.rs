@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use borough_proto::ClusterMap;
-use borough_proto::http_api::CollectionDetails;
+use borough_proto::http_api::Collection;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -26,8 +26,8 @@ impl CollectionList {
         let mut last = self.0.lock();
         if last.map.as_ptr() != Arc::as_ptr(map) {
             let mut items: Vec<_> =
-                map.wire().collections.iter().map(|info| CollectionDetails::new(info, map)).collect();
-            items.sort_by(|a, b| a.base.name.cmp(&b.base.name));
+                map.wire().collections.iter().map(|info| Collection::new(info, map)).collect();
+            items.sort_by(|a, b| a.name.cmp(&b.name));
             let json = serde_json::json!({"items": items}).to_string().into();
             *last = Rendered { map: Arc::downgrade(map), json };
         }

@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody as _};
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::memory::{Allowance, Limit};
-use borough_proto::problem::ProblemKind;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, EXPECT};
@@ -82,7 +81,7 @@ fn late(detail: &str) -> Refusal {
 
 /// A query is not to blame for missing its deadline if it has `waited` for most of the time `allowed`, as for a slow body.
 pub fn excuse_delay(refusal: Refusal, waited: Duration, allowed: Duration) -> Refusal {
-    if waited > allowed / 2 && refusal.problem().kind == ProblemKind::QUERY_TOO_COSTLY.urn() {
+    if waited > allowed / 2 && refusal.problem().kind == ProblemType::QueryTooCostly.urn() {
         return late("most of the deadline had passed before the query could start");
     }
     refusal
@@ -183,12 +182,12 @@ mod tests {
 
     #[test]
     fn a_query_that_started_late_is_not_too_costly() {
-        let status = |kind: ProblemKind, waited_ms| {
+        let status = |kind: ProblemType, waited_ms| {
             excuse_delay(Refusal::new(kind, ""), Duration::from_millis(waited_ms), Duration::from_secs(2))
                 .status()
         };
-        assert_eq!(status(ProblemKind::QUERY_TOO_COSTLY, 1900), 503);
-        assert_eq!(status(ProblemKind::QUERY_TOO_COSTLY, 100), 400);
-        assert_eq!(status(ProblemKind::NO_INDEX, 1900), 400);
+        assert_eq!(status(ProblemType::QueryTooCostly, 1900), 503);
+        assert_eq!(status(ProblemType::QueryTooCostly, 100), 400);
+        assert_eq!(status(ProblemType::NoIndex, 1900), 400);
     }
 }

@@ -8,7 +8,6 @@ use borough_proto::document::{DocumentError, etag};
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::exchange::ForwardError;
 use borough_proto::http_api::{TtlError, headers as names};
-use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::query::Invalid;
 use borough_proto::write::status::Refused;
 use http::header::{ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER};
@@ -25,14 +24,14 @@ pub struct Refusal(Box<Parts>);
 
 #[derive(Debug)]
 struct Parts {
-    problem: FullProblem,
+    problem: Problem,
     headers: HeaderMap,
 }
 
 impl Refusal {
     /// A problem of that kind, outcome not-applied.
-    pub fn new(kind: impl Into<ProblemKind>, detail: impl Into<String>) -> Self {
-        FullProblem::new(kind, detail).into()
+    pub fn new(kind: ProblemType, detail: impl Into<String>) -> Self {
+        Problem::new(kind, detail).into()
     }
 
     /// Adds a sentence to the detail.
@@ -47,13 +46,13 @@ impl Refusal {
         self
     }
 
-    /// See [`FullProblem::naming`].
+    /// See [`Problem::naming`].
     pub fn naming(mut self, collection: &str, instead: &str) -> Self {
         self.0.problem = self.0.problem.naming(&[collection], instead);
         self
     }
 
-    /// See [`FullProblem::conceal`].
+    /// See [`Problem::conceal`].
     pub fn conceal(mut self, knows: impl Fn(&str) -> bool, reads: impl Fn(&str, &str) -> bool) -> Self {
         self.0.problem.conceal(knows, reads);
         self
@@ -137,14 +136,14 @@ impl Refusal {
     }
 
     /// The problem alone, for the items of a batch.
-    pub fn into_problem(self) -> FullProblem {
+    pub fn into_problem(self) -> Problem {
         self.0.problem
     }
 
     pub fn into_response(self) -> Response {
         let Parts { mut problem, headers } = *self.0;
-        let Problem { detail, field, .. } = &mut *problem.base;
-        field.iter_mut().chain([detail]).for_each(shorten);
+        problem.field.iter_mut().for_each(shorten);
+        shorten(&mut problem.detail);
         // A struct of strings and numbers always serialises.
         let body = serde_json::to_vec(&problem).unwrap_or_default();
         let mut response = Response::new(Body::from(body));
@@ -167,15 +166,15 @@ fn shorten(text: &mut String) {
     }
 }
 
-impl From<FullProblem> for Refusal {
-    fn from(problem: FullProblem) -> Self {
+impl From<Problem> for Refusal {
+    fn from(problem: Problem) -> Self {
         Self(Box::new(Parts { problem, headers: HeaderMap::new() }))
     }
 }
 
 impl From<Invalid> for Refusal {
     fn from(invalid: Invalid) -> Self {
-        FullProblem::from(invalid).into()
+        Problem::from(invalid).into()
     }
 }
 
@@ -202,13 +201,13 @@ impl From<ForwardError> for Refusal {
 
 impl From<DocumentError> for Refusal {
     fn from(error: DocumentError) -> Self {
-        FullProblem::from(error).into()
+        Problem::from(error).into()
     }
 }
 
 impl From<TtlError> for Refusal {
     fn from(error: TtlError) -> Self {
-        FullProblem::from(error).into()
+        Problem::from(error).into()
     }
 }
 

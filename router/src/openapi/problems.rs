@@ -10,7 +10,7 @@ use utoipa::{IntoResponses, ToResponse};
 /// A 503 can be retried, and is also the response to a body that misses the deadline.
 #[derive(ToResponse)]
 #[response(content_type = "application/problem+json")]
-pub struct Problem(error::Problem);
+pub struct Problem(error::ProblemMembers);
 
 /// Of every call.
 #[derive(IntoResponses)]

@@ -114,6 +114,6 @@ fn bounds_are_those_of_the_contract() {
     assert_eq!(schemas["BatchWrite"]["oneOf"][0]["additionalProperties"], false);
     assert_eq!(
         schemas["Problem"]["properties"]["type"]["examples"].as_array().unwrap().len(),
-        borough_proto::problem::ProblemKind::all().count()
+        ProblemType::ALL.len()
     );
 }

@@ -6,9 +6,9 @@
 //! quota.
 
 use anyhow::Result;
+use borough_proto::error::Problem;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::limits::TRANSACTION_OPS_MAX;
-use borough_proto::problem::FullProblem;
 use borough_proto::wire::{self, Document, OpStatus, op::Action};
 use borough_proto::{ClusterMap, CollectionId};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -266,5 +266,5 @@ fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
         OpStatus::TooMuchWork => "it needs too much work for one request",
         other => other.as_str_name(),
     };
-    FullProblem::of_reply(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
+    Problem::of_reply(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
 }

@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::error::ProblemType;
+use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::costly;
 use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::{BatchKey, ReadKey};
-use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::query::Projection;
 use borough_proto::query::expansion::Expansion;
 use borough_proto::write::batch::{Batch, deletions};
@@ -39,7 +38,7 @@ impl Direct {
             let info = way.any_collection(collection).await?;
             check_item(&info, id, sort.as_deref()).map_err(|problem| call.refused(problem))?;
             let projection = fields.as_deref().map(Projection::new).transpose();
-            projections.push(projection.map_err(|invalid| call.refused(FullProblem::from(invalid)))?);
+            projections.push(projection.map_err(|invalid| call.refused(Problem::from(invalid)))?);
             let expansion = match expand {
                 Some(names) => Some(way.plan(|map| Expansion::new(map, &info, names)).await?),
                 None => None,
@@ -121,7 +120,7 @@ impl Direct {
                         Some(document) => found(item, document, way)?,
                         None => fail(
                             item,
-                            FullProblem::new(ProblemType::DocumentNotFound, "there is no such document"),
+                            Problem::new(ProblemType::DocumentNotFound, "there is no such document"),
                         ),
                     },
                     Err(error) => fail(item, of_error(error)),
@@ -165,9 +164,9 @@ impl Direct {
                 let deletions = deletions(&positions, &units);
                 let answer = way.write(shard, units).await;
                 // This kind promises that nothing was applied.
-                let is_full = answer.as_ref().is_err_and(|error| {
-                    ProblemKind::of(&of_error(error).base) == Some(ProblemKind::CHANGES_FULL)
-                });
+                let is_full = answer
+                    .as_ref()
+                    .is_err_and(|error| ProblemType::of(&of_error(error)) == Some(ProblemType::ChangesFull));
                 let mut answers = vec![(positions, answer)];
                 if let Some((positions, units)) = deletions.filter(|_| is_full) {
                     answers.push((positions, Box::pin(way.write(shard, units)).await));
@@ -202,17 +201,13 @@ pub(super) fn found(item: &mut BatchItem, document: wire::Document, way: &Way<'_
     Ok(())
 }
 
-fn fail(item: &mut BatchItem, problem: FullProblem) {
+fn fail(item: &mut BatchItem, problem: Problem) {
     item.status = problem.status;
     item.problem = Some(problem);
 }
 
 /// One part's error, for each of its items.
-fn of_error(error: &Error) -> FullProblem {
-    match error.refusal() {
-        Some(refusal) => refusal.problem.clone().into(),
-        None => {
-            ops::with_outcome(FullProblem::new(ProblemType::Internal, error.to_string()), error.outcome())
-        }
-    }
+fn of_error(error: &Error) -> Problem {
+    let internal = || Problem::new(ProblemType::Internal, error.to_string()).with_outcome(error.outcome());
+    error.problem().cloned().unwrap_or_else(internal)
 }

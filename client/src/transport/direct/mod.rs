@@ -14,13 +14,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::backoff::Backoff;
-use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::exchange::admission::sheds;
 use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::exchange::pool::{Caller, PoolSettings};
 use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::problem::FullProblem;
 use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::write::create::{self, Create};
 use borough_proto::write::{self, status::Named};
@@ -165,7 +164,7 @@ impl Direct {
         body: &Bytes,
         ttl: Option<&str>,
     ) -> Result<RawWritten> {
-        let refused = |problem: FullProblem| call.refused(problem);
+        let refused = |problem: Problem| call.refused(problem);
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
         let create = Create::new(&info, body, None, || uuid::Uuid::now_v7().to_string()).map_err(refused)?;
@@ -209,7 +208,7 @@ impl Way<'_> {
         let mut reply = self.seen(claimed)?.body;
         match Named::new("", "", None).status(&reply.ops.pop().unwrap_or_default(), &self.map) {
             Ok(_) => Ok(reply.note),
-            Err(refused) => Err(self.call.refused(ops::with_outcome(refused.problem, Outcome::NotApplied))),
+            Err(refused) => Err(self.call.refused(refused.problem.with_outcome(Outcome::NotApplied))),
         }
     }
 
@@ -299,7 +298,7 @@ impl Way<'_> {
     }
 
     fn failed(&self, error: ForwardError) -> Error {
-        let problem = ops::with_outcome(FullProblem::new(error.kind(), error.detail), error.outcome);
+        let problem = Problem::new(error.kind(), error.detail).with_outcome(error.outcome);
         let mut refusal = self.call.refusal(problem.into());
         refusal.retry_after = error.retry_after.or(refusal.retry_after);
         Error::from_refusal(refusal)
@@ -307,8 +306,7 @@ impl Way<'_> {
 
     /// A node answered something else than was asked.
     fn misanswered(&self) -> Error {
-        let problem =
-            FullProblem::new(ProblemType::Internal, "the node's response does not match the request");
-        self.call.refused(ops::with_outcome(problem, Outcome::Unknown))
+        let problem = Problem::new(ProblemType::Internal, "the node's response does not match the request");
+        self.call.refused(problem.with_outcome(Outcome::Unknown))
     }
 }

@@ -3,9 +3,8 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use borough_proto::document;
-use borough_proto::error::Outcome;
+use borough_proto::error::Problem;
 use borough_proto::idempotency::Key as IdempotencyKey;
-use borough_proto::problem::FullProblem;
 use borough_proto::wire;
 use borough_proto::write::status::{Item, Refused};
 use borough_proto::write::{self, Change, Write};
@@ -33,17 +32,12 @@ impl Call {
     }
 }
 
-pub(super) fn with_outcome(mut problem: FullProblem, outcome: Outcome) -> FullProblem {
-    problem.outcome = outcome;
-    problem
-}
-
 /// The version as a tag; 0 stands for none.
 fn tag(version: u64) -> Option<Etag> {
     (version != 0).then(|| Etag::from_version(version))
 }
 
-pub(super) fn write(key: &Key, action: &Action, rule: &WriteRule) -> Result<Write, FullProblem> {
+pub(super) fn write(key: &Key, action: &Action, rule: &WriteRule) -> Result<Write, Problem> {
     let change = match action {
         Action::Put(document) => Change::Put(document.clone()),
         Action::Patch(patch) => Change::Patch(patch.clone()),

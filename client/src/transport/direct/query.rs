@@ -1,12 +1,11 @@
 //! Queries, aggregates, counts and sizes, run by the same planner and reader as in a router.
 
-use borough_proto::error::ProblemType;
+use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::reader::{ReadContext, Reader};
 use borough_proto::exchange::{Answer, ForwardError};
 use borough_proto::http_api::{
     AggregateReply, AggregateRequest, Page, QueryItem, QueryPage, QueryRequest, Size,
 };
-use borough_proto::problem::FullProblem;
 use borough_proto::query::aggregate::Aggregate;
 use borough_proto::query::expansion::Expansion;
 use borough_proto::query::search::{Search, UrlPlan};
@@ -138,7 +137,7 @@ impl Way<'_> {
     /// Each item's `expanded`, from what the reader has loaded.
     pub(super) fn expanded(
         &self,
-        loaded: Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError>,
+        loaded: Result<Result<Vec<Option<Bytes>>, Problem>, ForwardError>,
     ) -> Result<Vec<Option<Json>>> {
         let loaded =
             loaded.map_err(|error| self.failed(error))?.map_err(|problem| self.call.refused(problem))?;
@@ -147,10 +146,7 @@ impl Way<'_> {
     }
 
     /// Waits briefly for an index or a reference that may be new, and until the deadline for an index that is being built.
-    pub(super) async fn plan<P>(
-        &mut self,
-        plan: impl Fn(&ClusterMap) -> Result<P, FullProblem>,
-    ) -> Result<P> {
+    pub(super) async fn plan<P>(&mut self, plan: impl Fn(&ClusterMap) -> Result<P, Problem>) -> Result<P> {
         let (watch, briefly) = (self.forwarder.watch(), self.until.min(Instant::now() + NEW_COLLECTION));
         loop {
             let problem = match plan(&self.map) {

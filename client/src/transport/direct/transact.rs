@@ -1,10 +1,10 @@
 //! Transactions, snapshots and deletions in steps.
 
+use borough_proto::error::Problem;
 use borough_proto::exchange::costly;
 use borough_proto::http_api::{
     DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp,
 };
-use borough_proto::problem::FullProblem;
 use borough_proto::wire;
 use borough_proto::write::delete_all::{self, Scope};
 use borough_proto::write::status::Named;
@@ -23,7 +23,7 @@ impl Direct {
         partition: Option<&str>,
         mut ops: Vec<TransactionOp>,
     ) -> Result<BatchReply> {
-        let refused = |problem: FullProblem| call.refused(problem);
+        let refused = |problem: Problem| call.refused(problem);
         let key = call.key();
         let body = key.as_ref().map(|_| envelope(call, "ops", &ops)).transpose()?;
         resolve_ids(&mut ops, partition).map_err(refused)?;

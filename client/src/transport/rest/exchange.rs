@@ -12,7 +12,6 @@ use borough_proto::budget::AttemptBudget;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::http_api::headers;
 use borough_proto::limits;
-use borough_proto::problem::ProblemKind;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use http::{Method, Request};
@@ -161,7 +160,7 @@ impl Rest {
                 Next::After(least) => pauses.next().unwrap_or(PAUSE_MAX).max(least),
             };
             // A restore or a standby outlasts most calls. A last attempt without enough time would hide that reason.
-            let is_closed = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::RESTORING);
+            let is_closed = error.problem().and_then(ProblemType::of) == Some(ProblemType::Restoring);
             let needed = if is_closed { pause * 2 } else { pause };
             if needed >= until.saturating_duration_since(Instant::now()) {
                 return Err(error);

@@ -1,9 +1,8 @@
 //! Batch requests that carry records. Only routers serve them.
 
-use borough_proto::error::Outcome;
+use borough_proto::error::{Outcome, Problem};
 use borough_proto::http_api::{BatchGetRequest, BatchKey, Record};
 use borough_proto::limits::BATCH_ITEMS_MAX;
-use borough_proto::problem::FullProblem;
 use serde::Deserialize;
 
 use super::{Method, Rest, body, decoded, read};
@@ -14,7 +13,7 @@ use crate::transport::{BatchOp, BatchReply, Call, check_collection, check_items,
 pub(crate) struct RecordItem {
     pub status: u16,
     pub record: Option<Record>,
-    pub problem: Option<FullProblem>,
+    pub problem: Option<Problem>,
 }
 
 impl Rest {

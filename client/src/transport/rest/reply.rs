@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers;
-use borough_proto::problem::FullProblem;
 use http::header::IF_NONE_MATCH;
 
 use super::Outgoing;
@@ -27,10 +26,9 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     if from_router && ((200..300).contains(&answer.status) || (unchanged && !out.write)) {
         return Ok(answer);
     }
-    let own =
-        serde_json::from_slice(&answer.body).ok().filter(|problem: &FullProblem| is_from_borough(problem));
+    let own = serde_json::from_slice(&answer.body).ok().filter(|problem: &Problem| is_from_borough(problem));
     let Some(mut problem) = own else {
-        let refusal = refusal(call, out, &answer, foreign_problem(endpoint, &answer).into());
+        let refusal = refusal(call, out, &answer, foreign_problem(endpoint, &answer));
         return Err(match answer.status {
             // These statuses would be taken as statements about the data.
             ..400 | 404 | 409 | 412 => Error::NotBorough(Box::new(refusal)),
@@ -61,7 +59,7 @@ pub(super) fn classify(call: &Call, out: &Outgoing, endpoint: &Endpoint, answer:
     })
 }
 
-fn refusal(call: &Call, out: &Outgoing, answer: &Answer, mut problem: FullProblem) -> Refusal {
+fn refusal(call: &Call, out: &Outgoing, answer: &Answer, mut problem: Problem) -> Refusal {
     if !out.write {
         problem.outcome = Outcome::NotApplied;
     }
@@ -87,13 +85,15 @@ fn foreign_problem(endpoint: &Endpoint, answer: &Answer) -> Problem {
         (200..300, _) => format!("{base} sent no Borough-Node header and {}", excerpt(&answer.body)),
         _ => format!("{base} sent {}", excerpt(&answer.body)),
     };
-    Problem {
-        kind: "about:blank".to_owned(),
-        title: "Response is not from a Borough router".to_owned(),
-        status: answer.status,
-        outcome: if (400..500).contains(&answer.status) { Outcome::NotApplied } else { Outcome::Unknown },
-        ..Problem::new(ProblemType::Internal, detail)
-    }
+    let mut problem = Problem::new(ProblemType::Internal, detail);
+    problem.kind = "about:blank".to_owned();
+    problem.title = "Response is not from a Borough router".to_owned();
+    problem.status = answer.status;
+    problem.with_outcome(if (400..500).contains(&answer.status) {
+        Outcome::NotApplied
+    } else {
+        Outcome::Unknown
+    })
 }
 
 /// The start of a body on one line, with control characters escaped.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use anyhow::{Result, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::format::Feature;
-use borough_proto::http_api::{CollectionDetails, Index, Reference};
+use borough_proto::http_api::{Collection, Index, Reference};
 use borough_proto::wire;
 
 use super::omitted::is_unknown_route;
@@ -46,10 +46,10 @@ impl Census {
 
     /// # Errors
     /// When the cluster has counted more than the router has shown.
-    pub fn check(&self, collection: &CollectionDetails, indexes: &[Index]) -> Result<()> {
+    pub fn check(&self, collection: &Collection, indexes: &[Index]) -> Result<()> {
         let is_new = |index: &&Index| wire::IndexInfo::from(index.definition()).is_extended();
         let shown = (collection.rules.len() + indexes.iter().filter(is_new).count()) as u64;
-        let name = &collection.base.name;
+        let name = &collection.name;
         ensure!(
             self.counts.get(name).is_none_or(|&counted| counted <= shown),
             "the router does not show all rules and indexes of {name}: upgrade it first, or try again if they have \

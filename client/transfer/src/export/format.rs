@@ -9,8 +9,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::http_api::{
-    ChangeOptions, Collection, CollectionDetails, CollectionOptions, IndexDefinition, Record,
-    ReferenceDefinition,
+    ChangeOptions, Collection, CollectionOptions, IndexDefinition, Record, ReferenceDefinition,
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +60,7 @@ pub struct Quotas {
 }
 
 impl Quotas {
-    pub fn of(collection: &CollectionDetails) -> Self {
+    pub fn of(collection: &Collection) -> Self {
         Self { max_bytes: collection.max_bytes, max_partition_bytes: collection.max_partition_bytes }
     }
 
@@ -88,6 +87,6 @@ pub fn version(line: &[u8]) -> Option<u64> {
 }
 
 pub fn options(collection: &Collection) -> CollectionOptions {
-    let Collection { name: _, sort_key, default_ttl, require_preconditions } = collection.clone();
+    let Collection { sort_key, default_ttl, require_preconditions, .. } = collection.clone();
     CollectionOptions { sort_key, default_ttl, require_preconditions }
 }

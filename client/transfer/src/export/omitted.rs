@@ -6,7 +6,7 @@ use super::format::Quotas;
 
 /// The options, indexes and references that a plain export of `name` omits, as phrases. "Any" marks what could not be checked.
 pub async fn settings(client: &Client, name: &str) -> Vec<String> {
-    let found = match client.admin().describe_collection(name).await {
+    let found = match client.admin().collection(name).await {
         Ok(Some(found)) => found,
         Ok(None) => return Vec::new(),
         // Reading them needs the `admin` right, which a plain export does not.
@@ -15,7 +15,7 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
         }
     };
     let mut omitted = Vec::new();
-    if found.base.sort_key || found.base.default_ttl.is_some() || found.base.require_preconditions {
+    if found.sort_key || found.default_ttl.is_some() || found.require_preconditions {
         omitted.push("the collection's options".to_owned());
     }
     if !Quotas::of(&found).is_empty() {

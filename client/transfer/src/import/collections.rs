@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Client, Error};
-use borough_proto::http_api::{CollectionDetails, CollectionPatch};
+use borough_proto::http_api::{Collection, CollectionPatch};
 use serde_json::{Value, json};
 
 use super::rows::Destination;
@@ -25,7 +25,7 @@ const ALWAYS_TRUE: &str = "imported = null OR imported != null";
 pub(super) async fn prepare(client: &Client, args: &ImportArgs, destination: &Destination) -> Result<()> {
     let (admin, Destination { name, restore, .. }) = (client.admin(), destination);
     let has_options = *restore && !args.only_documents();
-    let found = match admin.describe_collection(name).await {
+    let found = match admin.collection(name).await {
         // The collection must exist, and the writes will show whether it has a sort key.
         Err(Error::Forbidden(_)) => {
             if let Err(Error::CollectionNotFound(_)) = client.raw(name).list().page_size(1).page().await {
@@ -56,7 +56,7 @@ pub(super) async fn prepare(client: &Client, args: &ImportArgs, destination: &De
         return Ok(());
     }
     let is_unfinished =
-        found.rules.contains_key(UNFINISHED) && format::options(&found.base) == destination.options;
+        found.rules.contains_key(UNFINISHED) && format::options(&found) == destination.options;
     if is_unfinished || args.keep_options == Some(false) {
         let mut patch = first_options(destination);
         // An existing feed may have consumers.
@@ -100,8 +100,7 @@ pub(super) async fn finish(admin: &Admin, args: &ImportArgs, destination: &Desti
     if args.verify || !has_last_options(destination) {
         return Ok(());
     }
-    let found =
-        admin.describe_collection(name).await?.with_context(|| format!("no such collection: {name}"))?;
+    let found = admin.collection(name).await?.with_context(|| format!("no such collection: {name}"))?;
     if !found.rules.contains_key(UNFINISHED) && args.keep_options != Some(false) {
         return Ok(());
     }
@@ -118,12 +117,12 @@ pub(super) async fn finish(admin: &Admin, args: &ImportArgs, destination: &Desti
 }
 
 /// Describes the options that the export would change. It never removes a feed, a quota or a rule.
-fn differences(found: &CollectionDetails, wanted: &Destination) -> Vec<String> {
-    let (base, Destination { options, quotas, .. }) = (&found.base, wanted);
+fn differences(found: &Collection, wanted: &Destination) -> Vec<String> {
+    let Destination { options, quotas, .. } = wanted;
     let mut pairs: Vec<(String, Value, Value)> = Vec::new();
     let mut add = |option: &str, old, new| pairs.push((option.to_owned(), old, new));
-    add("defaultTtl", json!(base.default_ttl), json!(options.default_ttl));
-    add("requirePreconditions", json!(base.require_preconditions), json!(options.require_preconditions));
+    add("defaultTtl", json!(found.default_ttl), json!(options.default_ttl));
+    add("requirePreconditions", json!(found.require_preconditions), json!(options.require_preconditions));
     add("changes", json!(found.changes), json!(wanted.changes.or(found.changes)));
     add("maxBytes", json!(found.max_bytes), json!(quotas.max_bytes.or(found.max_bytes)));
     let partition_bytes = quotas.max_partition_bytes.or(found.max_partition_bytes);
@@ -135,10 +134,10 @@ fn differences(found: &CollectionDetails, wanted: &Destination) -> Vec<String> {
     different.map(|(option, old, new)| format!("{option} = {old} where the export has {new}")).collect()
 }
 
-fn check_sort_key(found: &CollectionDetails, destination: &Destination) -> Result<()> {
+fn check_sort_key(found: &Collection, destination: &Destination) -> Result<()> {
     let Destination { name, options, restore, .. } = destination;
     let remedy = "import into a new collection, or delete this one first";
-    match (found.base.sort_key, options.sort_key, restore) {
+    match (found.sort_key, options.sort_key, restore) {
         (true, false, false) => bail!("{name} has a sort key: name its field with --sort"),
         (false, true, false) => {
             bail!("{name} has no sort key, so it holds one document per id; to use --sort, {remedy}")

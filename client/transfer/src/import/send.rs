@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use borough_client::{BatchGet, Client, Error, Etag, ItemKey, Json, ProblemKind};
+use borough_client::{BatchGet, Client, Error, Etag, ItemKey, Json, ProblemType};
 use borough_proto::backoff::Backoff;
 use borough_proto::http_api::Record;
 use tokio::sync::Semaphore;
@@ -229,12 +229,12 @@ impl<'a> Sender<'a> {
             }
             Err(error @ Error::Taken { .. }) => task.status = Some(Status::Taken(error.to_string())),
             Err(error)
-                if error.problem().and_then(ProblemKind::of) == Some(ProblemKind::MISSING_REFERENCE) =>
+                if error.problem().and_then(ProblemType::of) == Some(ProblemType::MissingReference) =>
             {
                 task.status = Some(Status::Dangling(error.to_string()));
             }
             Err(error) => {
-                let mistyped = error.problem().and_then(ProblemKind::of) == Some(ProblemKind::INDEX_VALUE);
+                let mistyped = error.problem().and_then(ProblemType::of) == Some(ProblemType::IndexValue);
                 let hint =
                     if mistyped && !self.destination.restore { "; in CSV, --columns sets types" } else { "" };
                 task.status = Some(Status::Rejected(format!("{error}{hint}")));
@@ -333,7 +333,7 @@ fn has_drifted(item: &Item, stored: &Record) -> bool {
 
 /// It would reject every further row too, so the import stops where it can be resumed.
 pub fn is_collection_full(error: &Error) -> bool {
-    error.problem().and_then(ProblemKind::of) == Some(ProblemKind::COLLECTION_QUOTA_EXCEEDED)
+    error.problem().and_then(ProblemType::of) == Some(ProblemType::CollectionQuotaExceeded)
 }
 
 /// Includes a missing collection, because a new one may not be known everywhere yet.

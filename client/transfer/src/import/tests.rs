@@ -87,12 +87,15 @@ fn problem(kind: ProblemType) -> Response {
     (StatusCode::from_u16(kind.status()).unwrap(), Body(Problem::new(kind, "as scripted"))).into_response()
 }
 
+fn collection(name: String, sort_key: bool) -> Body<Collection> {
+    let mut collection = Collection::default();
+    (collection.name, collection.sort_key) = (name, sort_key);
+    Body(collection)
+}
+
 async fn get_collection(State(script): Shared, UrlPath(name): UrlPath<String>) -> Response {
     match script.lock().unwrap().collections.get(&name) {
-        Some(&sort_key) => {
-            Body(Collection { name, sort_key, default_ttl: None, require_preconditions: false })
-                .into_response()
-        }
+        Some(&sort_key) => collection(name, sort_key).into_response(),
         None => problem(ProblemType::CollectionNotFound),
     }
 }
@@ -103,9 +106,7 @@ async fn put_collection(
     Body(options): Body<CollectionOptions>,
 ) -> Response {
     script.lock().unwrap().collections.insert(name.clone(), options.sort_key);
-    let collection =
-        Collection { name, sort_key: options.sort_key, default_ttl: None, require_preconditions: false };
-    (StatusCode::CREATED, Body(collection)).into_response()
+    (StatusCode::CREATED, collection(name, options.sort_key)).into_response()
 }
 
 async fn batch_write(State(script): Shared, Body(request): Body<BatchWriteRequest>) -> Response {
@@ -140,7 +141,7 @@ async fn batch_write(State(script): Shared, Body(request): Body<BatchWriteReques
             status: kind.map_or(201, ProblemType::status),
             etag: Some("\"1\"".to_owned()),
             document: None,
-            problem: kind.map(|kind| Box::new(Problem::new(kind, "as scripted"))),
+            problem: kind.map(|kind| Problem::new(kind, "as scripted")),
         });
     }
     Body(reply).into_response()

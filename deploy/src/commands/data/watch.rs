@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use borough_client::{Error, Json, ProblemKind, ProblemType, Watch};
+use borough_client::{Error, Json, ProblemType, Watch};
 use borough_proto::limits::PAGE_SIZE_MAX;
 
 use crate::cli::{WatchArgs, WatchStart};
@@ -83,7 +83,7 @@ fn save(path: &Path, token: &str) -> std::io::Result<()> {
 }
 
 fn explain(error: Error, token_file: Option<&Path>) -> anyhow::Error {
-    if error.problem().and_then(ProblemKind::of) == Some(ProblemKind::TOO_MANY_SHARDS) {
+    if error.problem().and_then(ProblemType::of) == Some(ProblemType::TooManyShards) {
         let copy = token_file.map(|path| format!(", each with its own copy of {}", path.display()));
         return anyhow::anyhow!(
             "{error}\nhint: run this command once for each of these slices, with --slice K/N{}",

@@ -115,8 +115,8 @@ async fn load(
     for status in admin.subscriptions().await? {
         found.subscriptions.insert(status.name.clone(), definitions::subscription_options(&status)?);
     }
-    for details in admin.describe_collections().await? {
-        let name = &details.base.name;
+    for details in admin.collections().await? {
+        let name = &details.name;
         let indexes = match if matters(name) { admin.indexes(name).await } else { Ok(Vec::new()) } {
             Err(Error::CollectionNotFound(_)) => continue,
             indexes => indexes?,

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
-use borough_proto::http_api::{Collection, CollectionDetails, CollectionOptions, parse_ttl};
+use borough_proto::http_api::{Collection, CollectionOptions, parse_ttl};
 use serde::Serialize;
 
 use crate::cli::{CollectionCommand, CreateArgs, QuotaArgs, Target};
@@ -19,22 +19,18 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
     match command {
         CollectionCommand::Create(args) => line(&create(&args).await?),
         CollectionCommand::List { target } => {
-            for collection in client(&target)?.admin().describe_collections().await? {
+            for collection in client(&target)?.admin().collections().await? {
                 line(&collection)?;
             }
             Ok(())
         }
-        CollectionCommand::Get { name, target } => {
-            match client(&target)?.admin().describe_collection(&name).await? {
-                Some(collection) => line(&collection),
-                None => bail!("no such collection: {name}"),
-            }
-        }
+        CollectionCommand::Get { name, target } => match client(&target)?.admin().collection(&name).await? {
+            Some(collection) => line(&collection),
+            None => bail!("no such collection: {name}"),
+        },
         CollectionCommand::Changes { name, images, off: _, target } => {
             let admin = client(&target)?.admin();
-            let Some(before) = admin.describe_collection(&name).await? else {
-                bail!("no such collection: {name}")
-            };
+            let Some(before) = admin.collection(&name).await? else { bail!("no such collection: {name}") };
             let after = admin.set_changes(&name, images).await?;
             if before.changes.is_some() && after.changes.is_none() {
                 warn(&format!("{name} no longer records changes; saved positions in its feed are unusable"));
@@ -50,9 +46,7 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
         }
         CollectionCommand::Quota { name, quotas, target } => {
             let admin = client(&target)?.admin();
-            let Some(found) = admin.describe_collection(&name).await? else {
-                bail!("no such collection: {name}")
-            };
+            let Some(found) = admin.collection(&name).await? else { bail!("no such collection: {name}") };
             line(&set_quotas(&admin, found, quotas).await?)
         }
         CollectionCommand::Rules { name, set, remove, target } => {
@@ -62,16 +56,12 @@ pub async fn run(command: CollectionCommand) -> Result<()> {
     }
 }
 
-async fn set_quotas(
-    admin: &Admin,
-    mut found: CollectionDetails,
-    quotas: QuotaArgs,
-) -> Result<CollectionDetails> {
+async fn set_quotas(admin: &Admin, mut found: Collection, quotas: QuotaArgs) -> Result<Collection> {
     if let Some(bytes) = quotas.max_bytes {
-        found = admin.set_max_bytes(&found.base.name, (bytes > 0).then_some(bytes)).await?;
+        found = admin.set_max_bytes(&found.name, (bytes > 0).then_some(bytes)).await?;
     }
     if let Some(bytes) = quotas.max_partition_bytes {
-        found = admin.set_max_partition_bytes(&found.base.name, (bytes > 0).then_some(bytes)).await?;
+        found = admin.set_max_partition_bytes(&found.name, (bytes > 0).then_some(bytes)).await?;
     }
     Ok(found)
 }
@@ -81,8 +71,8 @@ async fn change_rules(
     name: &str,
     set: Vec<(String, String)>,
     remove: &[String],
-) -> Result<CollectionDetails> {
-    let Some(CollectionDetails { rules, .. }) = admin.describe_collection(name).await? else {
+) -> Result<Collection> {
+    let Some(Collection { rules, .. }) = admin.collection(name).await? else {
         bail!("no such collection: {name}")
     };
     for rule in remove {
@@ -114,10 +104,10 @@ async fn delete(name: &str, yes: bool, target: &Target) -> Result<()> {
 
 /// The collection, made if there is none. One that exists is never put: that would set all its options, and a setup script that
 /// is run again, or another one, would take away those that it does not name.
-async fn create(args: &CreateArgs) -> Result<CollectionDetails> {
+async fn create(args: &CreateArgs) -> Result<Collection> {
     let admin = client(&args.target)?.admin();
-    if let Some(found) = admin.describe_collection(&args.name).await? {
-        check_agreement(args, &found.base)?;
+    if let Some(found) = admin.collection(&args.name).await? {
+        check_agreement(args, &found)?;
         if let Some(images) = args.changes.filter(|&images| found.changes != Some(images.into())) {
             let name = &args.name;
             bail!("{name} exists with different options; run `borough collection changes {name} {images}`");
@@ -138,11 +128,8 @@ async fn create(args: &CreateArgs) -> Result<CollectionDetails> {
         require_preconditions: args.require_preconditions,
     };
     let created = admin.put_collection(&args.name, &options).await?;
-    let created = if args.changes.is_some() {
-        admin.set_changes(&args.name, args.changes).await?
-    } else {
-        created.into()
-    };
+    let created =
+        if args.changes.is_some() { admin.set_changes(&args.name, args.changes).await? } else { created };
     set_quotas(&admin, created, args.quotas).await
 }
 
@@ -209,8 +196,10 @@ mod tests {
         Path(name): Path<String>,
         Json(options): Json<CollectionOptions>,
     ) -> Json<Collection> {
-        let CollectionOptions { sort_key, default_ttl, require_preconditions } = options;
-        let collection = Collection { name: name.clone(), sort_key, default_ttl, require_preconditions };
+        let mut collection = Collection::default();
+        (collection.name, collection.sort_key) = (name.clone(), options.sort_key);
+        collection.default_ttl = options.default_ttl;
+        collection.require_preconditions = options.require_preconditions;
         kept.lock().unwrap().insert(name, collection.clone());
         Json(collection)
     }
@@ -229,7 +218,7 @@ mod tests {
             let command = ["borough", "collection", "create", "sessions", "--router", &url];
             let cli = Cli::try_parse_from(command.iter().chain(options)).unwrap();
             let Command::Collection(CollectionCommand::Create(args)) = cli.command else { panic!("{cli:?}") };
-            create(&args).await.map(|found| found.base)
+            create(&args).await
         };
         let made = run(&["--default-ttl", "3600s", "--require-preconditions"]).await.unwrap();
         assert!(made.require_preconditions && made.default_ttl.as_deref() == Some("3600s"), "{made:?}");

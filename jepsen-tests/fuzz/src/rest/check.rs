@@ -2,7 +2,6 @@
 
 use borough_proto::error::{Outcome, Problem, ProblemType};
 use borough_proto::http_api::headers as names;
-use borough_proto::problem::ProblemKind;
 use http::header::{ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{Method, StatusCode};
 use serde_json::Value;
@@ -46,11 +45,11 @@ fn problem(request: &Request, answer: &Answer) {
     assert_eq!(header(answer, CONTENT_TYPE), names::PROBLEM, "{request:?} {answer:?}");
     let problem: Problem = serde_json::from_slice(&answer.body)
         .unwrap_or_else(|error| panic!("no problem: {error}: {request:?} {answer:?}"));
-    let kind = ProblemKind::of(&problem);
-    assert_eq!(kind.map(ProblemKind::status), Some(answer.status.as_u16()), "{request:?} {answer:?}");
+    let kind = ProblemType::of(&problem);
+    assert_eq!(kind.map(ProblemType::status), Some(answer.status.as_u16()), "{request:?} {answer:?}");
     assert_eq!(problem.status, answer.status.as_u16(), "{request:?} {answer:?}");
     assert!(!problem.detail.is_empty(), "{request:?} {answer:?}");
-    assert_ne!(kind, Some(ProblemType::Internal.into()), "{request:?} {answer:?}");
+    assert_ne!(kind, Some(ProblemType::Internal), "{request:?} {answer:?}");
     if request.method == Method::GET || answer.status == StatusCode::SERVICE_UNAVAILABLE {
         assert_eq!(problem.outcome, Outcome::NotApplied, "{request:?} {answer:?}");
     }

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::headers;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::problem::ProblemKind;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use serde_json::{Value, json};
@@ -234,7 +234,7 @@ pub async fn steal(caller: &mut Caller, writer: &str) {
     let document = json!({"number": 0, "key": if caller.rng.random_bool(0.5) { one } else { other }});
     caller.begin("steal", writer, document.clone());
     let answer = caller.send(None, &[200, 201, 409], |http| http.put(&path("thief"), &document)).await;
-    let result = answer.and_then(|answer| match answer.refused_as(&[ProblemKind::UNIQUE_VIOLATION]) {
+    let result = answer.and_then(|answer| match answer.refused_as(&[ProblemType::UniqueViolation]) {
         Ok(_) => Ok(Value::Null),
         Err(error) => Err(End::Breach(format!("a unique value has two owners: {error:#}"))),
     });

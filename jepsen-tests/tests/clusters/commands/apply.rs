@@ -7,7 +7,6 @@ mod live;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use futures::future::{join_all, try_join_all};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -99,7 +98,7 @@ async fn changes(http: &Http) -> Result<()> {
     printed(http, "apply - --prefix b-", &changed).await?;
     let built = http.get("/admin/v1/collections/b-articles/indexes/bySlug2").expect(200).await?.json()?;
     check_eq!(built["state"], "ready");
-    http.post("/v1/b-articles", &json!({"slug": "ONE"})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.post("/v1/b-articles", &json!({"slug": "ONE"})).refused(ProblemType::UniqueViolation).await?;
     printed(http, "apply - --prefix b- --prune", &changed).await?;
     check_eq!(printed(http, "apply --dump --prefix b-", "").await?, changed);
 
@@ -136,7 +135,7 @@ references.org = { field = "id", to = "orgs", onDelete = "cascade" }
     printed(http, "apply - --prefix d-", file).await?;
     check_eq!(printed(http, "apply --dump --prefix d-", "").await?, file);
     check_eq!(printed(http, "apply - --prefix d- --prune", file).await?, "done: no changes\n");
-    http.put("/v1/d-notes/1/a", &json!({})).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.put("/v1/d-notes/1/a", &json!({})).refused(ProblemType::MissingReference).await?;
     http.put("/v1/d-orgs/1", &json!({})).expect(201).await?;
     http.put("/v1/d-notes/1/a", &json!({})).expect(201).await?;
 
@@ -182,9 +181,9 @@ async fn order_lines(http: &Http) -> Result<()> {
     http.put("/v1/sales/1/a", &sale).expect(201).await?;
     printed(http, "apply -", &file("tags", "cascade")).await?;
     printed(http, "apply - --prune", &file("lines.sku", "restrict")).await?;
-    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::INDEX_VALUE).await?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemType::IndexValue).await?;
     printed(http, "apply - --prune", &file(".lines[].sku", "cascade")).await?;
-    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemType::MissingReference).await?;
     let item = http.get("/v1/sales/1/a?expand=sold.price").expect(200).await?.json()?;
     check_eq!(item["expanded"]["sold"], json!([{"price": 2}, null, null]));
     printed(http, "apply -", &file(".lines[].sku", "unset")).await?;
@@ -195,7 +194,7 @@ async fn order_lines(http: &Http) -> Result<()> {
     let exported = printed(http, "export sales --full", "").await?;
     http.delete("/admin/v1/collections/sales").expect(204).await?;
     borough(http, "import sales -", &exported, 0).await?.says("is enforced")?;
-    http.put("/v1/sales/1/b", &sale).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.put("/v1/sales/1/b", &sale).refused(ProblemType::MissingReference).await?;
     http.delete("/admin/v1/collections/sales").expect(204).await.map(drop)
 }
 

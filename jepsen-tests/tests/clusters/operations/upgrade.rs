@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, Member, Options, REFUSED, Router};
@@ -150,7 +150,7 @@ async fn updates_wait_for_the_last_node_and_raise_the_format(released: Option<Pa
     let nodes = cluster.members(LIMIT).await?;
     for &node in &nodes {
         for request in requests() {
-            request.refused(ProblemKind::OUTDATED_NODE).await?;
+            request.refused(ProblemType::OutdatedNode).await?;
         }
         switch(&mut cluster, &load, node, None).await?;
     }

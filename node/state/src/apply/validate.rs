@@ -144,14 +144,14 @@ fn validate_op(op: &wire::Op, parsing: &Work) -> Result<(), String> {
     // apply takes a malformed one for false.
     let condition = op.options.as_ref().and_then(|options| options.condition.as_ref());
     if let Some(condition) = condition.filter(|condition| parsing.parse(condition)) {
-        update::condition(condition).map_err(|problem| problem.base.detail)?;
+        update::condition(condition).map_err(|problem| problem.detail.clone())?;
     }
     match &op.action {
         Some(Action::Put(put)) => validate_put(op, put),
         Some(Action::Update(changes)) => {
             validate_ttl(changes.create_ttl_ms)?;
             changes.create.as_ref().map_or(Ok(()), |put| validate_put(op, put))?;
-            update::validate(changes).map_err(|problem| problem.base.detail)
+            update::validate(changes).map_err(|problem| problem.detail.clone())
         }
         Some(Action::DeleteAll(_)) => {
             let (count, distinct) = (op.collections().count(), BTreeSet::from_iter(op.collections()).len());

@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::id::NodeId;
 use crate::wire;
 
+mod problem;
+
+pub use problem::{Problem, ProblemMembers, ProblemType};
+
 /// Whether a write took effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -44,8 +48,6 @@ pub enum RetryAdvice {
     /// The same request gets the same answer: tell the caller.
     Never,
 }
-
-pub use RetryAdvice as Retry; // Released name
 
 /// Pause between attempts while a shard elects a leader.
 const ELECTION_PAUSE: Duration = Duration::from_millis(25);
@@ -199,148 +201,9 @@ impl wire::UnitReply {
     }
 }
 
-/// `application/problem+json` (RFC 9457) with Borough's `outcome`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Problem {
-    /// A URN that identifies the kind of problem.
-    #[cfg_attr(feature = "openapi", schema(schema_with = crate::openapi::problem_types))]
-    #[serde(rename = "type")]
-    pub kind: String,
-    pub title: String,
-    /// The HTTP status code.
-    pub status: u16,
-    pub detail: String,
-    #[cfg_attr(feature = "openapi", schema(inline))]
-    pub outcome: Outcome,
-    /// The field, header or parameter that caused the error, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
-    pub field: Option<String>,
-    /// The limit that was exceeded, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
-    pub limit: Option<u64>,
-    /// `:transact`: position of the operation that failed, from 0.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = u32, required = false))]
-    pub op: Option<u32>,
-}
-
-macro_rules! problems {
-    ($($(#[$doc:meta])* $variant:ident = $name:literal, $status:literal, $title:literal;)*) => {
-        /// Every kind of problem the REST API answers.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum ProblemType {
-            $($(#[$doc])* $variant,)*
-        }
-
-        impl ProblemType {
-            /// All of them, for documentation and tests.
-            pub const ALL: &[Self] = &[$(Self::$variant,)*];
-
-            /// The value of `type`.
-            pub fn urn(self) -> &'static str {
-                match self { $(Self::$variant => concat!("urn:borough:problem:", $name),)* }
-            }
-
-            /// The HTTP status code it goes with.
-            pub fn status(self) -> u16 {
-                match self { $(Self::$variant => $status,)* }
-            }
-
-            pub fn title(self) -> &'static str {
-                match self { $(Self::$variant => $title,)* }
-            }
-
-            /// The kind that a `type` names.
-            pub fn from_urn(urn: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|kind| kind.urn() == urn)
-            }
-        }
-    };
-}
-
-problems! {
-    BadRequest = "bad-request", 400, "Bad request";
-    MalformedJson = "malformed-json", 400, "Malformed JSON";
-    BadId = "bad-id", 400, "Bad id";
-    BadParameter = "bad-parameter", 400, "Bad parameter";
-    BadHeader = "bad-header", 400, "Bad header";
-    BadPageToken = "bad-page-token", 400, "Bad page token";
-    Unauthorized = "unauthorized", 401, "No valid token";
-    Forbidden = "forbidden", 403, "The token does not allow this";
-    DocumentNotFound = "document-not-found", 404, "No such document";
-    CollectionNotFound = "collection-not-found", 404, "No such collection";
-    NotFound = "not-found", 404, "No such resource";
-    MethodNotAllowed = "method-not-allowed", 405, "Method not allowed";
-    AlreadyExists = "already-exists", 409, "The id exists";
-    Conflict = "conflict", 409, "Conflict";
-    PreconditionFailed = "precondition-failed", 412, "Precondition failed";
-    TooLarge = "too-large", 413, "Too large";
-    TargetTooLong = "target-too-long", 414, "Request target too long";
-    UnsupportedMediaType = "unsupported-media-type", 415, "Unsupported content type";
-    IdempotencyKeyReused = "idempotency-key-reused", 422, "Idempotency key reused with another request";
-    InvalidMerge = "invalid-merge", 422, "The patch cannot be applied";
-    PreconditionRequired = "precondition-required", 428, "The collection requires a precondition";
-    HeadTooLarge = "head-too-large", 431, "Request head too large";
-    TooManyRequests = "too-many-requests", 429, "Rate limit exceeded";
-    Internal = "internal", 500, "Internal error";
-    Unavailable = "unavailable", 503, "No leader within the deadline";
-    Overloaded = "overloaded", 503, "Refused for load";
-    DeadlineExceeded = "deadline-exceeded", 504, "Deadline exceeded";
-}
-
-impl Problem {
-    /// A problem of that kind; `outcome` is not-applied until [`Self::with_outcome`] says otherwise.
-    pub fn new(kind: ProblemType, detail: impl Into<String>) -> Self {
-        Self {
-            kind: kind.urn().to_owned(),
-            title: kind.title().to_owned(),
-            status: kind.status(),
-            detail: detail.into(),
-            outcome: Outcome::NotApplied,
-            field: None,
-            limit: None,
-            op: None,
-        }
-    }
-
-    #[must_use]
-    pub fn with_outcome(mut self, outcome: Outcome) -> Self {
-        self.outcome = outcome;
-        self
-    }
-
-    #[must_use]
-    pub fn with_field(mut self, field: impl Into<String>) -> Self {
-        self.field = Some(field.into());
-        self
-    }
-
-    #[must_use]
-    pub fn with_limit(mut self, limit: u64) -> Self {
-        self.limit = Some(limit);
-        self
-    }
-
-    /// The kind, if this build knows it.
-    pub fn problem_type(&self) -> Option<ProblemType> {
-        ProblemType::from_urn(&self.kind)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn problem_types_have_distinct_names() {
-        for kind in ProblemType::ALL {
-            assert_eq!(ProblemType::from_urn(kind.urn()), Some(*kind));
-            assert!((400..600).contains(&kind.status()));
-        }
-    }
 
     #[test]
     fn an_outcome_of_a_newer_build_is_unknown_not_failed() {

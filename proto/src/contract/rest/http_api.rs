@@ -2,10 +2,12 @@
 //!
 //! Documents themselves are not here: they travel as raw JSON ([`serde_json::value::RawValue`]).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
-use crate::wire;
+use crate::{ClusterMap, wire};
 
 mod access;
 mod aggregate;
@@ -35,7 +37,7 @@ pub use access::{
     CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
 };
 pub use aggregate::{AggregateItem, AggregateReply, AggregateRequest, Aggregation};
-pub use changes::{ChangeOptions, CollectionDetails, Images};
+pub use changes::{ChangeOptions, Images};
 pub use collection_patch::CollectionPatch;
 pub use definitions::{DefinitionBatch, DefinitionChange, DefinitionResult, DefinitionResults};
 pub use engine::{SetEngine, StorageEngine};
@@ -88,7 +90,8 @@ pub mod headers {
     pub const PROBLEM: &str = "application/problem+json";
 }
 
-/// Options of a collection, as `PUT /admin/v1/collections/{name}` accepts and returns them.
+/// The body of `PUT /admin/v1/collections/{name}`. It keeps `changes`, the quotas and `rules` unless it has them, and
+/// `null` removes them. A body with nothing else keeps the other options.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -100,23 +103,48 @@ pub struct CollectionOptions {
 }
 
 /// A collection and its options.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
+#[non_exhaustive]
 pub struct Collection {
     pub name: String,
     pub sort_key: bool,
     pub default_ttl: Option<String>,
     pub require_preconditions: bool,
+    /// Absent unless changes are recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes: Option<ChangeOptions>,
+    /// The quota of the whole collection, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<u64>,
+    /// The quota of each of its partitions, if they have one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_partition_bytes: Option<u64>,
+    /// Conditions, by name, on the document that a write would store.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rules: BTreeMap<String, String>,
+    /// It belongs to an unfinished restore, so requests to it get 503.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub restoring: bool,
+    /// Only in the response to a change: the likely mistakes in new rules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
-impl From<&wire::CollectionInfo> for Collection {
-    fn from(info: &wire::CollectionInfo) -> Self {
+impl Collection {
+    pub fn new(info: &wire::CollectionInfo, map: &ClusterMap) -> Self {
         Self {
             name: info.name.clone(),
             sort_key: info.sort_key,
             default_ttl: info.default_ttl_ms.map(format_ttl),
             require_preconditions: info.require_preconditions,
+            changes: map.changes_of(info.id).map(|images| Images::from(images).into()),
+            max_bytes: info.max_bytes,
+            max_partition_bytes: info.max_partition_bytes,
+            rules: info.rules_by_name(),
+            restoring: map.restore_of(info.id).is_some_and(|restore| restore.standby.is_none()),
+            warnings: Vec::new(),
         }
     }
 }
@@ -244,8 +272,8 @@ pub struct BatchItem {
     pub document: Option<Box<RawValue>>,
     /// Set when the item failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = crate::error::Problem, required = false))]
-    pub problem: Option<Box<crate::error::Problem>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::error::ProblemMembers, required = false))]
+    pub problem: Option<crate::error::Problem>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -6,4 +6,3 @@ pub mod http_api;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;
-pub mod problem;

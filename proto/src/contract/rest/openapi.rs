@@ -6,7 +6,7 @@ use utoipa::openapi::schema::{
 use utoipa::openapi::{RefOr, schema::SchemaType};
 use utoipa::{PartialSchema, ToSchema};
 
-use crate::problem::ProblemKind;
+use crate::error::ProblemType;
 use crate::subscription::TYPES;
 use crate::wire::ChangeKind;
 
@@ -134,7 +134,7 @@ fn event_types() -> Object {
 
 /// `type` of a problem.
 pub(crate) fn problem_types() -> Object {
-    one_of(ProblemKind::all().map(ProblemKind::urn))
+    one_of(ProblemType::ALL.iter().copied().map(ProblemType::urn))
 }
 
 /// `state` of a node.

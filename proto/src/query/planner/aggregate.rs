@@ -13,10 +13,9 @@ pub(crate) use self::groups::Groups;
 
 use crate::ClusterMap;
 use crate::diagnostics::QueryShape;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::{AggregateItem, AggregateRequest, Aggregation, QueryRequest};
 use crate::limits::{AGGREGATE_NAME_BYTES_MAX, AGGREGATE_SELECT_MAX, GROUP_FIELDS_MAX};
-use crate::problem::FullProblem;
 use crate::query::filter::{list_within, within};
 use crate::query::search::{Search, Selection};
 use crate::query::{Invalid, path};
@@ -54,13 +53,11 @@ pub struct AggregatePlan {
 impl Aggregate {
     /// # Errors
     /// `bad-parameter`, naming the member.
-    pub fn new(request: AggregateRequest) -> Result<Self, FullProblem> {
+    pub fn new(request: AggregateRequest) -> Result<Self, Problem> {
         let AggregateRequest { filter, start, end, group_by, select, scan, strict } = request;
         let search = Search::new(QueryRequest { filter, start, end, scan, strict, ..Default::default() })?;
         let mut aggregate = Self { search, group_by, measures: Vec::new(), outputs: Vec::new() };
-        aggregate
-            .select(select)
-            .map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
+        aggregate.select(select).map_err(|invalid| Problem::invalid(ProblemType::BadParameter, invalid))?;
         Ok(aggregate)
     }
 
@@ -123,7 +120,7 @@ impl Aggregate {
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
-    ) -> Result<AggregatePlan, FullProblem> {
+    ) -> Result<AggregatePlan, Problem> {
         let key = |field: &str| self.search.sort_key(map, collection, partition, &path::canonical(field));
         let group = |field: &str| {
             let mut own = key(field);

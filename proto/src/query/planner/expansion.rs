@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::Expand;
-use crate::problem::FullProblem;
 use crate::query::path::Lookup;
 use crate::query::reference::{self, Target, Targets};
 use crate::query::{Invalid, Projection};
@@ -41,8 +40,8 @@ pub(crate) struct Named {
     pub keys: Vec<Option<String>>,
 }
 
-fn bad(invalid: Invalid) -> FullProblem {
-    FullProblem::invalid(ProblemType::BadParameter, invalid)
+fn bad(invalid: Invalid) -> Problem {
+    Problem::invalid(ProblemType::BadParameter, invalid)
 }
 
 impl Expansion {
@@ -52,7 +51,7 @@ impl Expansion {
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         wanted: &BTreeMap<String, Expand>,
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         let mut links = Vec::new();
         for (name, expand) in wanted {
             let Some(info) = map.references_of(collection.id).find(|info| info.name == *name) else {
@@ -82,7 +81,7 @@ impl Expansion {
     ///
     /// # Errors
     /// `bad-parameter` if `fields` is malformed.
-    pub fn widen(&mut self, fields: &mut Option<Vec<String>>) -> Result<(), FullProblem> {
+    pub fn widen(&mut self, fields: &mut Option<Vec<String>>) -> Result<(), Problem> {
         let Some(mut wider) = fields.take() else { return Ok(()) };
         self.own_fields = Some(Arc::new(Projection::new(&wider).map_err(bad)?));
         wider.extend(self.links.iter().map(|link| link.info.reference_path().to_owned()));
@@ -114,7 +113,7 @@ impl Expansion {
     }
 }
 
-fn unknown(map: &ClusterMap, collection: &wire::CollectionInfo, name: &str) -> FullProblem {
+fn unknown(map: &ClusterMap, collection: &wire::CollectionInfo, name: &str) -> Problem {
     let known: Vec<_> = map.references_of(collection.id).map(|info| info.name.as_str()).collect();
     let advice = if known.is_empty() {
         "declare one with `borough reference create`".to_owned()
@@ -133,7 +132,7 @@ mod tests {
     use crate::limits::PROJECTION_FIELDS_MAX;
 
     /// Of a collection whose references `boss` and `team` lead to itself, and `lost` to none.
-    fn expansion(list: &str) -> Result<Expansion, FullProblem> {
+    fn expansion(list: &str) -> Result<Expansion, Problem> {
         let users = wire::CollectionInfo { id: 1, name: "users".to_owned(), ..Default::default() };
         let reference = |(id, name, target): (u32, &str, u32)| wire::IndexInfo {
             id,

@@ -5,9 +5,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::ClusterMap;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::FieldType;
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::filter::{Criteria, Operand, Operator};
 use crate::query::shape::Shape;
 use crate::query::value::Value;
@@ -41,8 +40,8 @@ impl Plan {
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
         criteria: &Criteria<'_>,
-    ) -> Result<Self, FullProblem> {
-        let bad = |invalid| FullProblem::invalid(ProblemType::BadParameter, invalid);
+    ) -> Result<Self, Problem> {
+        let bad = |invalid| Problem::invalid(ProblemType::BadParameter, invalid);
         let shape = Shape::of(criteria).map_err(bad)?;
         let indexes = map.indexes_of(collection.id);
         let fitting = indexes.filter(|index| {
@@ -137,7 +136,7 @@ impl Plan {
     ///
     /// # Errors
     /// `bad-page-token` if it belongs to another query.
-    pub fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
+    pub fn resume(&mut self, token: &str) -> Result<(), Problem> {
         let bytes = URL_SAFE_NO_PAD.decode(token).unwrap_or_default();
         let Some((position, _)) =
             bytes.split_last_chunk::<8>().filter(|(position, _)| self.token(position) == token)
@@ -168,16 +167,18 @@ fn compares_like_queries(map: &ClusterMap, index: &wire::IndexInfo, criteria: &C
     })
 }
 
-pub(crate) fn building(index: &wire::IndexInfo) -> FullProblem {
+pub(crate) fn building(index: &wire::IndexInfo) -> Problem {
     let wire::IndexInfo { name, operation, .. } = index;
     let detail = format!("index {name} is still being built; see /admin/v1/operations/{operation}");
-    FullProblem { index: Some(name.clone()), ..FullProblem::new(ProblemKind::INDEX_BUILDING, detail) }
+    let mut problem = Problem::new(ProblemType::IndexBuilding, detail);
+    problem.index = Some(name.clone());
+    problem
 }
 
-pub(crate) fn bad_token() -> FullProblem {
+pub(crate) fn bad_token() -> Problem {
     let detail =
         "does not belong to this query; start again without it, or repeat the first page's parameters";
-    FullProblem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail))
+    Problem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail))
 }
 
 fn extended(prefix: &[u8], value: &Value<'_>, case: Case) -> Vec<u8> {

@@ -58,11 +58,10 @@ use self::text_times::looks_like_time;
 use self::turns::Turn;
 use self::words::{BY_MATCH, MATCH};
 use crate::ClusterMap;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::format::{self, Feature};
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::expression::Test;
 use crate::query::filter::{Criteria, within, written_order};
 use crate::query::path::{self, Found, Lookup, PerPath};
@@ -163,12 +162,12 @@ pub struct Selection {
     fingerprint: u64,
 }
 
-fn bad(invalid: Invalid) -> FullProblem {
-    FullProblem::invalid(ProblemType::BadParameter, invalid)
+fn bad(invalid: Invalid) -> Problem {
+    Problem::invalid(ProblemType::BadParameter, invalid)
 }
 
 /// The refusal of a likely mistake. It says how to run the query anyway.
-pub(crate) fn refuse_mistake(mut invalid: Invalid, is_write: bool) -> FullProblem {
+pub(crate) fn refuse_mistake(mut invalid: Invalid, is_write: bool) -> Problem {
     invalid.detail += if is_write {
         ". To write anyway, pass strict: false"
     } else {
@@ -180,7 +179,7 @@ pub(crate) fn refuse_mistake(mut invalid: Invalid, is_write: bool) -> FullProble
 impl Search {
     /// # Errors
     /// `bad-parameter`, naming the member.
-    pub fn new(mut request: QueryRequest) -> Result<Self, FullProblem> {
+    pub fn new(mut request: QueryRequest) -> Result<Self, Problem> {
         request.filter.take_if(|filter| filter.trim().is_empty());
         request.page_token.take_if(|token| token.is_empty());
         let filter = request.filter.as_deref().map(Expression::parse).transpose().map_err(bad)?;
@@ -235,7 +234,7 @@ impl Search {
     }
 
     /// Refuses a mistake that a definition proves.
-    fn check_definitions(&self, scope: &Scope<'_>) -> Result<(), FullProblem> {
+    fn check_definitions(&self, scope: &Scope<'_>) -> Result<(), Problem> {
         match proofs::first(scope) {
             Some(invalid) if !self.is_lenient() => {
                 Err(refuse_mistake(invalid, guard::is_write(&self.request)))
@@ -260,7 +259,7 @@ impl Search {
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
-    ) -> Result<Selection, FullProblem> {
+    ) -> Result<Selection, Problem> {
         // The collection comes first, because only there does the filter find the items that store the id as their own.
         let planned = match self.plan_in(map, collection, partition) {
             Err(problem) if partition.is_none() => {
@@ -271,10 +270,10 @@ impl Search {
         };
         planned.map_err(|mut problem| {
             // The index that it asks for would stay empty.
-            if ProblemKind::of(&problem) == Some(ProblemKind::NO_INDEX)
+            if ProblemType::of(&problem) == Some(ProblemType::NoIndex)
                 && let Some(join) = self.joins(map, collection.id).first()
             {
-                problem.base.detail = format!("{}. However, {}", problem.base.detail, join.invalid.detail);
+                problem.detail = format!("{}. However, {}", problem.detail, join.invalid.detail);
             }
             problem
         })
@@ -509,7 +508,7 @@ impl Selection {
     }
 
     /// Nodes only narrow their ranges by a rank, so a forged token reveals nothing.
-    fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
+    fn resume(&mut self, token: &str) -> Result<(), Problem> {
         let decoded = decode(token).ok_or_else(plan::bad_token)?;
         // Encoding it again compares both the index and the checksum.
         if self.token(&decoded.rank) != token {

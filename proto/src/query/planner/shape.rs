@@ -3,10 +3,9 @@
 use serde_json::json;
 
 use crate::ClusterMap;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::FieldType;
 use crate::limits::{INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::filter::{Criteria, Operand, Operator, within};
 use crate::query::value::Value;
 use crate::query::{Invalid, path};
@@ -80,7 +79,7 @@ impl<'a> Shape<'a> {
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: bool,
-    ) -> FullProblem {
+    ) -> Problem {
         let indexed = |path: &str| {
             let indexes = map.indexes_of(collection.id).filter(|index| !index.has_words());
             indexes.flat_map(|index| &index.fields).find(|field| field.path == path)
@@ -108,11 +107,11 @@ impl<'a> Shape<'a> {
             let detail = format!(
                 "unknown parameter, and no index has this field; to query by it, {caution}create one with {advice}"
             );
-            return FullProblem::invalid(ProblemType::BadParameter, Invalid::new(&*unknown.field, detail));
+            return Problem::invalid(ProblemType::BadParameter, Invalid::new(&*unknown.field, detail));
         }
         let parameter = if self.criteria.comparisons.is_empty() { "orderBy" } else { "filter" };
         let detail = format!("needs an index on ({}); {caution}create it with {advice}", paths.join(", "));
-        let problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, detail));
+        let problem = Problem::invalid(ProblemType::NoIndex, Invalid::new(parameter, detail));
         let guess = paths.iter().find_map(|path| path::guess(path));
         guess.iter().fold(problem, |problem, guess| problem.and(guess))
     }

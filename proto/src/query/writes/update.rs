@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 use crate::document::{flags, inspect};
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::{AddRequest, UpdateRequest};
 use crate::limits::{UPDATE_ARRAYS_MAX, UPDATE_SET_MAX, UPDATE_VALUES_MAX};
-use crate::problem::FullProblem;
 use crate::query::path::{self, Lookup, Reached, Step};
 use crate::query::{Expression, Invalid, arrays};
 use crate::work::Work;
@@ -26,12 +25,12 @@ impl wire::Op {
 ///
 /// # Errors
 /// 400 naming `if`.
-pub fn condition(text: &str) -> Result<Expression, FullProblem> {
+pub fn condition(text: &str) -> Result<Expression, Problem> {
     Expression::parse(text).map_err(|invalid| Invalid { field: "if".to_owned(), ..invalid }.into())
 }
 
 /// Parses an `if` on a document of `collection`, and refuses one that compares an indexed array with a single value.
-pub(crate) fn condition_in(map: &ClusterMap, collection: u32, text: &str) -> Result<Expression, FullProblem> {
+pub(crate) fn condition_in(map: &ClusterMap, collection: u32, text: &str) -> Result<Expression, Problem> {
     let parsed = condition(text)?;
     parsed.check_format(crate::format::of(map), "if")?;
     arrays::misuse(map, collection, &parsed)
@@ -42,7 +41,7 @@ pub(crate) fn condition_in(map: &ClusterMap, collection: u32, text: &str) -> Res
 ///
 /// # Errors
 /// 400 naming `if`.
-pub fn check_conditions(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem> {
+pub fn check_conditions(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), Problem> {
     ops.iter().try_for_each(|op| {
         let text = op.options.as_ref().and_then(|options| options.condition.as_deref());
         text.map_or(Ok(()), |text| condition_in(map, op.collection, text).map(drop))
@@ -54,7 +53,7 @@ pub(crate) fn from_request(
     request: UpdateRequest,
     id: &str,
     sort: Option<&str>,
-) -> Result<wire::Update, FullProblem> {
+) -> Result<wire::Update, Problem> {
     let mut arrays = BTreeMap::<String, wire::ArrayChange>::new();
     let texts = |values: Vec<Box<RawValue>>| -> Vec<String> {
         values.into_iter().map(|value| String::from(Box::<str>::from(value))).collect()
@@ -84,7 +83,7 @@ pub(crate) fn from_request(
     if let Some(create) = request.or_create {
         let document = create.document.map_or_else(|| "{}".into(), raw_bytes);
         let flags = inspect(&document).and_then(|inspected| flags(&inspected, id, sort));
-        let flags = flags.map_err(|error| FullProblem::from(error).within("orCreate.document"))?;
+        let flags = flags.map_err(|error| Problem::from(error).within("orCreate.document"))?;
         update.create = Some(wire::Put { document, flags });
         update.create_ttl_ms = ttl(create.ttl.as_deref()).map_err(|problem| problem.within("orCreate"))?;
     }
@@ -95,9 +94,9 @@ pub(crate) fn from_request(
 ///
 /// # Errors
 /// 400 or 413, naming the first member of the request that is wrong.
-pub fn validate(update: &wire::Update) -> Result<(), FullProblem> {
+pub fn validate(update: &wire::Update) -> Result<(), Problem> {
     if !update.merge.is_empty() {
-        inspect(&update.merge).map_err(|error| FullProblem::from(error).within("merge"))?;
+        inspect(&update.merge).map_err(|error| Problem::from(error).within("merge"))?;
     }
     if !update.add.is_empty() {
         add::validate_fields(&update.add)?;
@@ -144,7 +143,7 @@ fn member_of(array: &wire::ArrayChange) -> &'static str {
     }
 }
 
-fn validate_set(fields: &[wire::SetField]) -> Result<(), FullProblem> {
+fn validate_set(fields: &[wire::SetField]) -> Result<(), Problem> {
     if fields.len() > UPDATE_SET_MAX {
         let detail = format!("has too many fields; the limit is {UPDATE_SET_MAX}");
         return Err(Invalid::new("set", detail).limit(UPDATE_SET_MAX).into());
@@ -160,7 +159,7 @@ fn validate_set(fields: &[wire::SetField]) -> Result<(), FullProblem> {
     Ok(())
 }
 
-fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), FullProblem> {
+fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), Problem> {
     if values.is_empty() {
         return Ok(());
     }
@@ -173,10 +172,10 @@ fn validate_values(member: &str, path: &str, values: &[String]) -> Result<(), Fu
 }
 
 /// The value must be valid at the depth of `path` in a document.
-fn validate_at(field: &str, path: &str, value: &str) -> Result<(), FullProblem> {
+fn validate_at(field: &str, path: &str, value: &str) -> Result<(), Problem> {
     let depth = path::steps(path).len();
     let document = format!("{}{value}{}", "{\"a\":".repeat(depth), "}".repeat(depth));
-    inspect(document.as_bytes()).map(drop).map_err(|error| FullProblem::from(error).at(field))
+    inspect(document.as_bytes()).map(drop).map_err(|error| Problem::from(error).at(field))
 }
 
 /// Whether a merge patch names the path of `steps`, or replaces or removes one of its parents.
@@ -187,9 +186,9 @@ fn touches(patch: &Lookup<'_, '_>, path: &str, steps: &[Step<'_>]) -> bool {
     !(taken < steps.len() && only_members && json.starts_with('{'))
 }
 
-fn overlap(member: &str, path: &str) -> FullProblem {
+fn overlap(member: &str, path: &str) -> Problem {
     let detail = format!("{path:?} is changed twice; only addToSet and remove can share a field");
-    FullProblem::new(ProblemType::BadRequest, detail).at(&format!("{member}.{path}"))
+    Problem::new(ProblemType::BadRequest, detail).at(&format!("{member}.{path}"))
 }
 
 #[cfg(test)]

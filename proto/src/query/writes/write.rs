@@ -22,12 +22,11 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use crate::document::{flags, inspect};
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::etags::Tags;
 use crate::http_api::{AddRequest, UpdateRequest, parse_ttl, valid_collection_name};
 use crate::idempotency::{Key, position_of};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
-use crate::problem::FullProblem;
 use crate::query::definition;
 use crate::wire::{self, CollectionInfo, op::Action};
 use crate::{ClusterMap, ShardId, add, update};
@@ -84,7 +83,7 @@ pub struct Write {
 impl Write {
     /// # Errors
     /// 400 or 413 for a document, patch, add or update that is not valid.
-    pub fn new(id: String, sort: Option<String>, change: Change) -> Result<Self, FullProblem> {
+    pub fn new(id: String, sort: Option<String>, change: Change) -> Result<Self, Problem> {
         let mut options = wire::OpOptions::default();
         let (action, text) = match change {
             Change::Put(document) => {
@@ -111,7 +110,7 @@ impl Write {
     ///
     /// # Errors
     /// 428.
-    pub fn into_unit(self, info: &CollectionInfo, key: Option<&Key>) -> Result<wire::Unit, FullProblem> {
+    pub fn into_unit(self, info: &CollectionInfo, key: Option<&Key>) -> Result<wire::Unit, Problem> {
         let idempotency = key.map(|key| {
             let method = match self.action {
                 Action::Put(_) => "PUT",
@@ -133,7 +132,7 @@ impl Write {
         self.sort.as_deref().unwrap_or_default()
     }
 
-    fn into_op(self, info: &CollectionInfo) -> Result<wire::Op, FullProblem> {
+    fn into_op(self, info: &CollectionInfo) -> Result<wire::Op, Problem> {
         let Self { id, sort, precondition, ttl_ms, mut action, mut options, .. } = self;
         require_precondition(info, precondition.is_some() || matches!(action, Action::Check(_)), "ifMatch")?;
         let expires = |ttl_ms: &u64| *ttl_ms != TTL_NONE_MS;
@@ -168,7 +167,7 @@ impl Write {
 pub fn collection<'m>(
     map: &'m ClusterMap,
     name: &str,
-) -> Result<&'m std::sync::Arc<CollectionInfo>, FullProblem> {
+) -> Result<&'m std::sync::Arc<CollectionInfo>, Problem> {
     map.collection(name).ok_or_else(|| {
         let hint = if valid_collection_name(name) {
             format!("create it with `borough collection create {name}` or PUT /admin/v1/collections/{name}")
@@ -176,8 +175,7 @@ pub fn collection<'m>(
             "this is not a valid collection name; `borough collection list` shows the existing ones"
                 .to_owned()
         };
-        FullProblem::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
-            .and(&hint)
+        Problem::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}")).and(&hint)
     })
 }
 
@@ -185,16 +183,16 @@ pub fn collection<'m>(
 ///
 /// # Errors
 /// 503 for a map without shards.
-pub fn shard_of(map: &ClusterMap, id: &str) -> Result<ShardId, FullProblem> {
+pub fn shard_of(map: &ClusterMap, id: &str) -> Result<ShardId, Problem> {
     let shard = map.shard_of_id(id).map(|shard| ShardId(shard.id));
-    shard.ok_or_else(|| FullProblem::new(ProblemType::Unavailable, "the cluster has no shards yet"))
+    shard.ok_or_else(|| Problem::new(ProblemType::Unavailable, "the cluster has no shards yet"))
 }
 
 /// Checks the length of an id or a sort key.
 ///
 /// # Errors
 /// 400 naming `field`.
-pub fn check_key(text: &str, field: &str, bytes_max: usize) -> Result<(), FullProblem> {
+pub fn check_key(text: &str, field: &str, bytes_max: usize) -> Result<(), Problem> {
     let detail = match text.len() {
         0 => format!("{field:?} is empty; it must have 1 to {bytes_max} bytes"),
         bytes if bytes > bytes_max => {
@@ -202,27 +200,27 @@ pub fn check_key(text: &str, field: &str, bytes_max: usize) -> Result<(), FullPr
         }
         _ => return Ok(()),
     };
-    Err(FullProblem::new(ProblemType::BadId, detail).at(field).over(bytes_max))
+    Err(Problem::new(ProblemType::BadId, detail).at(field).over(bytes_max))
 }
 
 /// Checks that a sort key is given exactly for sorted collections.
 ///
 /// # Errors
 /// 400 naming the field.
-pub fn check_sort(info: &CollectionInfo, sort: Option<&str>) -> Result<(), FullProblem> {
+pub fn check_sort(info: &CollectionInfo, sort: Option<&str>) -> Result<(), Problem> {
     let detail = match (info.sort_key, sort) {
         (true, None) => format!("collection {:?} is sorted: \"sort\" is missing", info.name),
         (false, Some(_)) => format!("collection {:?} is not sorted: omit \"sort\"", info.name),
         (true, Some(_)) | (false, None) => return Ok(()),
     };
-    Err(FullProblem::new(ProblemType::BadRequest, detail).at("sort"))
+    Err(Problem::new(ProblemType::BadRequest, detail).at("sort"))
 }
 
 /// Checks a key that a request's body names.
 ///
 /// # Errors
 /// 400 naming the field.
-pub fn check_item(info: &CollectionInfo, id: &str, sort: Option<&str>) -> Result<(), FullProblem> {
+pub fn check_item(info: &CollectionInfo, id: &str, sort: Option<&str>) -> Result<(), Problem> {
     check_key(id, "id", ID_BYTES_MAX)?;
     sort.map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
     check_sort(info, sort)
@@ -232,11 +230,11 @@ pub fn check_item(info: &CollectionInfo, id: &str, sort: Option<&str>) -> Result
 ///
 /// # Errors
 /// 428 when the collection asks for a precondition and there is none.
-pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> Result<(), FullProblem> {
+pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> Result<(), Problem> {
     if info.require_preconditions && !given {
         let detail =
             format!("writes to collection {:?} need a precondition (If-Match or If-None-Match)", info.name);
-        return Err(FullProblem::new(ProblemType::PreconditionRequired, detail).at(field));
+        return Err(Problem::new(ProblemType::PreconditionRequired, detail).at(field));
     }
     Ok(())
 }
@@ -246,7 +244,7 @@ pub fn require_precondition(info: &CollectionInfo, given: bool, field: &str) -> 
 /// # Errors
 /// 400 naming the reference.
 #[doc(hidden)]
-pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem> {
+pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), Problem> {
     for op in ops {
         let creates_with_ttl =
             matches!(&op.action, Some(Action::Update(update)) if update.create_ttl_ms.is_some());
@@ -254,7 +252,7 @@ pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem>
             for info in map.references_to(op.collection) {
                 definition::check_expiry(map.wire(), std::iter::once(info), op.collection, "ttl").map_err(
                     |invalid| {
-                        FullProblem::from(invalid)
+                        Problem::from(invalid)
                             .naming(&[info.collection_name(map.wire())], refusal::TARGETS_CANNOT_EXPIRE)
                     },
                 )?;
@@ -268,11 +266,8 @@ pub fn check_ttls(map: &ClusterMap, ops: &[wire::Op]) -> Result<(), FullProblem>
 ///
 /// # Errors
 /// 400 naming the field.
-pub fn precondition(
-    if_match: Option<&str>,
-    if_absent: bool,
-) -> Result<Option<wire::Precondition>, FullProblem> {
-    let bad = |detail: String, field| FullProblem::new(ProblemType::BadRequest, detail).at(field);
+pub fn precondition(if_match: Option<&str>, if_absent: bool) -> Result<Option<wire::Precondition>, Problem> {
+    let bad = |detail: String, field| Problem::new(ProblemType::BadRequest, detail).at(field);
     match (if_match, if_absent) {
         (None, false) => Ok(None),
         (None, true) => Ok(Some(wire::Precondition { if_absent, ..Default::default() })),
@@ -288,9 +283,9 @@ pub fn precondition(
 ///
 /// # Errors
 /// 400 naming the field.
-pub fn ttl(text: Option<&str>) -> Result<Option<u64>, FullProblem> {
+pub fn ttl(text: Option<&str>) -> Result<Option<u64>, Problem> {
     let parse = |text: &str| if text == TTL_NONE { Ok(TTL_NONE_MS) } else { parse_ttl(text) };
-    text.map(parse).transpose().map_err(|error| FullProblem::from(error).at("ttl"))
+    text.map(parse).transpose().map_err(|error| Problem::from(error).at("ttl"))
 }
 
 /// The text of a JSON value, without a copy.

@@ -18,7 +18,6 @@ use super::watch::MapWatch;
 use crate::cluster_map::ClusterMap;
 use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
-use crate::problem::ProblemKind;
 use crate::wire::{self, data_reply, data_request};
 use crate::{format, idempotency, units};
 
@@ -116,20 +115,20 @@ pub struct ForwardError {
 
 impl ForwardError {
     /// The problem type that callers see.
-    pub fn kind(&self) -> ProblemKind {
+    pub fn kind(&self) -> ProblemType {
         match self.why {
-            Why::Internal => ProblemType::Internal.into(),
+            Why::Internal => ProblemType::Internal,
             // The other types promise that nothing was applied.
-            _ if self.outcome == Outcome::Unknown => ProblemType::DeadlineExceeded.into(),
-            Why::Unavailable => ProblemType::Unavailable.into(),
-            Why::Overloaded | Why::DiskFull => ProblemType::Overloaded.into(),
-            Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded.into(),
-            Why::UnknownCollection => ProblemType::CollectionNotFound.into(),
-            Why::Restoring => ProblemKind::RESTORING,
-            Why::ChangesFull => ProblemKind::CHANGES_FULL,
-            Why::Invalid => ProblemType::BadRequest.into(),
-            Why::OutdatedNode => ProblemKind::OUTDATED_NODE,
-            Why::Contended => ProblemKind::CONTENDED,
+            _ if self.outcome == Outcome::Unknown => ProblemType::DeadlineExceeded,
+            Why::Unavailable => ProblemType::Unavailable,
+            Why::Overloaded | Why::DiskFull => ProblemType::Overloaded,
+            Why::DeadlineExceeded | Why::Forgotten => ProblemType::DeadlineExceeded,
+            Why::UnknownCollection => ProblemType::CollectionNotFound,
+            Why::Restoring => ProblemType::Restoring,
+            Why::ChangesFull => ProblemType::ChangesFull,
+            Why::Invalid => ProblemType::BadRequest,
+            Why::OutdatedNode => ProblemType::OutdatedNode,
+            Why::Contended => ProblemType::Contended,
         }
     }
 }

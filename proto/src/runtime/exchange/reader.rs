@@ -7,8 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Answer, ForwardError, Forwarder, Why};
-use crate::error::Outcome;
-use crate::problem::FullProblem;
+use crate::error::{Outcome, Problem};
 use crate::{ClusterMap, ShardId, wire};
 
 mod aggregate;
@@ -47,7 +46,7 @@ pub trait ReadContext: Send + Sync {
 
     /// Counts one batch of the targets of `expand` against the caller's limits.
     #[doc(hidden)]
-    fn admit_batch(&self, _is_first: bool) -> Result<(), FullProblem> {
+    fn admit_batch(&self, _is_first: bool) -> Result<(), Problem> {
         Ok(())
     }
 

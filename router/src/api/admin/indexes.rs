@@ -5,7 +5,6 @@ use axum::response::Response;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::{Index, IndexDefinition, IndexField, IndexList};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
-use borough_proto::problem::ProblemKind;
 use borough_proto::query::{Invalid, conflict, definition};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId, format, unconfirmed};
@@ -151,7 +150,7 @@ pub(super) async fn prepare(
     definition::validate(&wanted, &map.around(&wanted))?;
     // An older meta leader would drop the options that it does not know.
     format::check_definitions(map.wire(), wanted.format())
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+        .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let is_new = known(call, named).is_none();
     let doubts = if is_new {
         Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?
@@ -280,8 +279,7 @@ async fn change(
     let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };
     let reply = call.app.cluster.change_index(change, call.deadline).await?;
     if !reply.refused.is_empty() {
-        let kind =
-            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
         return Err(Refusal::new(kind, reply.refused));
     }
     reached(call, reply.epoch).await?;

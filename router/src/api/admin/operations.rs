@@ -6,7 +6,6 @@ use borough_proto::error::ProblemType;
 use borough_proto::format::{self, Feature};
 use borough_proto::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOST_NODES_MAX, REPLICAS_MAX};
-use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
 use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
@@ -84,7 +83,7 @@ pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Respons
     let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
     Feature::Resharding
         .check_nodes(call.map().await?.wire())
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+        .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
 }
 
@@ -211,7 +210,7 @@ async fn check_nodes_except(call: &Call<'_>, wanted: u32, lost: &[u64]) -> Resul
         &wire::ClusterMap { format: map.wire().format, nodes, ..Default::default() },
         wanted,
     )
-    .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     Ok(format::of(&map))
 }
 

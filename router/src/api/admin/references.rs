@@ -6,7 +6,6 @@ use borough_proto::error::ProblemType;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::problem::ProblemKind;
 use borough_proto::query::{Invalid, definition};
 use borough_proto::wire::{CollectionInfo, IndexInfo};
 use borough_proto::{ClusterMap, unconfirmed};
@@ -110,7 +109,7 @@ pub(super) async fn prepare(
     } else {
         Feature::References
     };
-    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     // The check could end before all documents are installed. A standby has a refusal of its own.
     if map.restore_of(source.id).is_some() && map.standby().is_none() {
         let detail =

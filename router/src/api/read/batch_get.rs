@@ -14,7 +14,7 @@ use borough_proto::query::Projection;
 use borough_proto::query::expansion::Expansion;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::{check_item, status::Named};
-use borough_proto::{ShardId, problem::FullProblem};
+use borough_proto::{ShardId, error::Problem};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 
@@ -33,7 +33,7 @@ const READ_KEYS_MAX: usize = 32;
 pub(super) enum Got {
     Document(wire::Document),
     Absent,
-    Refused(FullProblem),
+    Refused(Problem),
 }
 
 /// 200 with a status for each key, in request order.
@@ -228,7 +228,7 @@ pub(super) fn put_item(
 }
 
 /// Appends `,"status":…,"problem":{…}`.
-pub fn put_problem(out: &mut BytesMut, problem: &FullProblem) {
+pub fn put_problem(out: &mut BytesMut, problem: &Problem) {
     out.put_slice(b",\"status\":");
     put_json(out, &problem.status);
     out.put_slice(b",\"problem\":");

@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::error::ProblemType;
+use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::reader::{Expanded, Referrer};
 use borough_proto::http_api::Expand;
 use borough_proto::limits::BATCH_ITEMS_MAX;
-use borough_proto::problem::FullProblem;
 use borough_proto::query::expansion::Expansion;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::write::status::Named;
@@ -101,7 +100,7 @@ pub async fn load(
 
 /// The refusal of an `expand`. After a 429, it asks the caller to wait until the rate limit admits all its `batches`.
 /// An earlier retry would use up the allowance again, and never succeed.
-pub fn refusal(call: &Call<'_>, problem: FullProblem, batches: usize) -> Refusal {
+pub fn refusal(call: &Call<'_>, problem: Problem, batches: usize) -> Refusal {
     match call.app.limit.load_full().filter(|_| problem.status == 429) {
         Some(limit) => Refusal::from(problem).retry_after(limit.pause_for(batches)),
         None => problem.into(),

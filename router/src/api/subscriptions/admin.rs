@@ -12,7 +12,6 @@ use borough_proto::http_api::{
     WhenIdle, format_time, parse_time,
 };
 use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
-use borough_proto::problem::ProblemKind;
 use borough_proto::query::path;
 use borough_proto::subscription::{
     IDLE_DROP_RULE, MAX_ATTEMPTS_DEFAULT, NAME_RULE, RETRY_DELAY_DEFAULT, TYPES, valid_name,
@@ -236,12 +235,11 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
     }
     Feature::Subscriptions
         .check_nodes(call.map().await?.wire())
-        .map_err(|detail| Refusal::new(ProblemKind::OUTDATED_NODE, detail))?;
+        .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let change = wire::SubscriptionChange { name: name.to_owned(), action: Some(action) };
     let reply = call.app.cluster.change_subscription(change, call.deadline).await?;
     if !reply.refused.is_empty() {
-        let kind =
-            if reply.outdated_node { ProblemKind::OUTDATED_NODE } else { ProblemType::Conflict.into() };
+        let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
         return Err(Refusal::new(kind, reply.refused));
     }
     reached(call, reply.epoch).await?;

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::error::Problem;
+use borough_proto::error::{Problem, ProblemType};
 use borough_proto::format::Feature;
 use borough_proto::http_api::{
     AcknowledgeRequest, ExtendLeaseRequest, LeaseStatus, LeaseStatusList, format_time,
 };
 use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
-use borough_proto::problem::{FullProblem, ProblemKind};
 use borough_proto::subscription::AckIds;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
 use borough_proto::{ClusterMap, ShardId};
@@ -133,8 +132,8 @@ async fn update_shard(
             (status.status, status.lease_expires) = (200, Some(format_time(outcome.until_ms)));
             status
         }
-        Ok(_) => failed(&FullProblem::new(
-            ProblemKind::LEASE_EXPIRED,
+        Ok(_) => failed(&Problem::new(
+            ProblemType::LeaseExpired,
             "the event was already acknowledged, or its lease ran out; use a longer lease or extend it sooner",
         )),
         Err(refusal) => failed(refusal.problem()),

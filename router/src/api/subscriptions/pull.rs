@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use axum::response::Response;
 use borough_proto::ShardId;
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{PullRequest, format_time, headers};
 use borough_proto::limits::{DEADLINE_MAX, LEASE_MAX, PAGE_BYTES_MAX, PULL_EVENTS_MAX};
-use borough_proto::problem::ProblemKind;
 use borough_proto::subscription::{AckIds, write_event};
 use borough_proto::wire::{self, ShardBacklog, SubscriptionInfo, SubscriptionReply, subscription_call};
 use bytes::BytesMut;
@@ -264,5 +264,5 @@ fn dropped(name: &str, missing: u64) -> Refusal {
          no worker for a day; to continue with the rest, run `borough subscription seek {name}` or POST {{}} to \
          /admin/v1/subscriptions/{name}:seek"
     );
-    Refusal::new(ProblemKind::POSITION_EXPIRED, detail)
+    Refusal::new(ProblemType::PositionExpired, detail)
 }

@@ -3,9 +3,9 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::document::etag;
+use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::BATCH_BYTES_MAX;
-use borough_proto::problem::ProblemKind;
 use borough_proto::wire::CollectionInfo;
 use borough_proto::write::batch::{Batch, deletions};
 use borough_proto::write::status::Item;
@@ -76,7 +76,7 @@ pub async fn batch_write(
             ops.for_each(|op| op.document = Bytes::new());
         }
         // This kind promises that nothing was applied.
-        let is_full = answer.as_ref().is_err_and(|error| error.kind() == ProblemKind::CHANGES_FULL);
+        let is_full = answer.as_ref().is_err_and(|error| error.kind() == ProblemType::ChangesFull);
         let mut answers = vec![(positions, answer)];
         if let Some((positions, units)) = deletions.filter(|_| is_full) {
             answers.push((positions, Box::pin(call.app.forwarder.write(shard, units, call.deadline)).await));

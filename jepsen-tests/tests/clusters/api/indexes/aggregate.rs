@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::limits::{AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
@@ -46,7 +45,7 @@ async fn one_document(http: &Http) -> Result<()> {
     check_eq!(items(http, "labelled", &by_tag).await?, json!([group("a", 2), group(&large, 1)]));
 
     http.put("/v1/labelled/wide", &json!({"tags": Vec::from_iter(0..GROUPS_MAX)})).expect(201).await?;
-    let problem = http.post("/v1/labelled:aggregate", &by_tag).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    let problem = http.post("/v1/labelled:aggregate", &by_tag).refused(ProblemType::QueryTooCostly).await?;
     ensure!(problem.detail.contains(r#"document "wide""#), "{}", problem.detail);
     Ok(())
 }
@@ -55,7 +54,7 @@ pub async fn run(http: &Http) -> Result<()> {
     of_articles(http).await?;
     one_document(http).await?;
     let unindexed = json!({"filter": "draft = true", "groupBy": ["score"]});
-    http.post("/v1/articles:aggregate", &unindexed).refused(ProblemKind::NO_INDEX).await?;
+    http.post("/v1/articles:aggregate", &unindexed).refused(ProblemType::NoIndex).await?;
     let printed =
         borough(http, "aggregate articles --filter id=\"3\" --select count --select t=min:time", "", 0);
     check_eq!(printed.await?.out, "{\"group\":{},\"values\":{\"count\":1,\"t\":21}}\n");
@@ -82,7 +81,7 @@ async fn in_partition(http: &Http) -> Result<()> {
     http.put("/v1/receipts/b/2", &json!({"total": "9.99"})).expect(201).await?;
     let mut mean = json!({"select": {"mean": {"avg": "total"}}});
     let detail =
-        http.post("/v1/receipts/b:aggregate", &mean).refused(ProblemType::BadParameter).await?.detail;
+        http.post("/v1/receipts/b:aggregate", &mean).refused(ProblemType::BadParameter).await?.detail.clone();
     ensure!(detail.contains(r#"document "b"/"2""#) && detail.contains("total IS NUMBER"), "{detail}");
     borough(http, "aggregate receipts --select sum:total", "", 1).await?.says("total IS NUMBER")?;
     mean["filter"] = json!("total IS NUMBER");
@@ -97,7 +96,7 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     let groups = items(http, "ticks", &from(1)).await?;
     check_eq!(groups.as_array().map(Vec::len), Some(GROUPS_MAX));
     check_eq!(groups[GROUPS_MAX - 1]["group"], json!({"n": GROUPS_MAX}));
-    http.post("/v1/ticks:aggregate", &from(0)).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    http.post("/v1/ticks:aggregate", &from(0)).refused(ProblemType::QueryTooCostly).await?;
     let private = json!({"filter": r#".seen["ada"] = "secret""#, "scan": true});
     http.post("/v1/ticks:query", &private).expect(200).await?;
 

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Call, Http};
@@ -32,12 +31,7 @@ async fn nothing_changes(http: &Http) -> Result<()> {
     Ok(())
 }
 
-async fn names(
-    call: Call<'_>,
-    kind: impl Into<ProblemKind> + Copy,
-    field: &str,
-    limit: Option<u64>,
-) -> Result<()> {
+async fn names(call: Call<'_>, kind: ProblemType, field: &str, limit: Option<u64>) -> Result<()> {
     let problem = call.refused(kind).await?;
     check_eq!((problem.field.as_deref(), problem.limit), (Some(field), limit), "{}", problem.detail);
     Ok(())
@@ -60,13 +54,13 @@ async fn queries(http: &Http) -> Result<()> {
             names(http.get(&format!("{path}?{query}")), ProblemType::BadParameter, field, limit).await?;
         }
     }
-    let detail = http.get("/v1/strict?filter=age>7").refused(ProblemKind::NO_INDEX).await?.detail;
+    let detail = http.get("/v1/strict?filter=age>7").refused(ProblemType::NoIndex).await?.detail.clone();
     ensure!(
         detail.ends_with(r#"strict/indexes/byAge {"fields":[{"field":"age","type":"number"}]}"#),
         "{detail}"
     );
     ensure!(detail.contains("guessed types"), "{detail}");
-    let detail = http.get("/v1/strict?limit=3").refused(ProblemType::BadParameter).await?.detail;
+    let detail = http.get("/v1/strict?limit=3").refused(ProblemType::BadParameter).await?.detail.clone();
     ensure!(detail.contains("pageSize"), "{detail}");
     Ok(())
 }
@@ -90,7 +84,7 @@ async fn writes(http: &Http) -> Result<()> {
     for email in [json!(7), json!(["a"]), json!("x".repeat(1025))] {
         names(
             http.put("/v1/strict/a", &json!({"email": email})),
-            ProblemKind::INDEX_VALUE,
+            ProblemType::IndexValue,
             "email",
             Some(1024),
         )
@@ -125,7 +119,7 @@ async fn transactions(http: &Http) -> Result<()> {
     }
     names(
         second(json!({"collection": "strict", "id": "a", "put": {"email": 1}})),
-        ProblemKind::INDEX_VALUE,
+        ProblemType::IndexValue,
         "email",
         Some(1024),
     )

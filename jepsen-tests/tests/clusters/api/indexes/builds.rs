@@ -4,7 +4,6 @@ use anyhow::{Context, Result, ensure};
 use borough_proto::conditions::of_status_with_builds;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ClusterDetails;
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
@@ -38,7 +37,7 @@ async fn blocked_build(http: &Http, collection: &str) -> Result<String> {
 
 async fn repair(http: &Http) -> Result<()> {
     let (operation, index) = (blocked_build(http, "legacy").await?, index_path("legacy"));
-    http.get("/v1/legacy?email=user1").refused(ProblemKind::INDEX_BUILDING).await?;
+    http.get("/v1/legacy?email=user1").refused(ProblemType::IndexBuilding).await?;
     http.put(&index, &unique_email()).expect(200).await?;
     http.put(&index, &json!({"fields": [{"field": "email"}]})).refused(ProblemType::Conflict).await?;
     http.post(&format!("{operation}:pause"), &json!({})).expect(200).await?;
@@ -52,7 +51,7 @@ async fn repair(http: &Http) -> Result<()> {
     check_eq!([&done["movesDone"], &done["movesTotal"]], [4, 4]);
     check_eq!(walk(http, "/v1/legacy?email=same", "id").await?, ["twin2"]);
     check_eq!(walk(http, "/v1/legacy?orderBy=email", "id").await?.len(), 52);
-    http.post("/v1/legacy", &json!({"email": "user7"})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.post("/v1/legacy", &json!({"email": "user7"})).refused(ProblemType::UniqueViolation).await?;
     http.delete(&index).expect(204).await?;
     is_gone(http, "legacy").await
 }
@@ -83,7 +82,7 @@ async fn cancel(http: &Http) -> Result<()> {
 
 async fn is_gone(http: &Http, collection: &str) -> Result<()> {
     http.get(&index_path(collection)).refused(ProblemType::NotFound).await?;
-    http.get(&format!("/v1/{collection}?orderBy=email")).refused(ProblemKind::NO_INDEX).await?;
+    http.get(&format!("/v1/{collection}?orderBy=email")).refused(ProblemType::NoIndex).await?;
     let duplicate = || http.post(&format!("/v1/{collection}"), &json!({"email": "user7"})).expect(201);
     until(HEAL_LIMIT, "the constraint to end", duplicate).await.map(drop)
 }

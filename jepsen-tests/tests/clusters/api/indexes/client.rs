@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -48,7 +48,7 @@ async fn queries(client: &Client, name: &str) -> Result<()> {
     let rest = || group().filter("n != 4 AND n < 7");
     check_eq!((rest().count().await?, rest().page().await?.items.len()), (6, 6));
     let error = items.query().equals("n", 4).page().await.err().context("served without an index")?;
-    check_eq!(error.problem().and_then(ProblemKind::of), Some(ProblemKind::NO_INDEX));
+    check_eq!(error.problem().and_then(ProblemType::of), Some(ProblemType::NoIndex));
     let other = items.query().equals("the group", "other");
     check_eq!(other.filter("n = 1 OR n = 2").count().await?, 0);
 

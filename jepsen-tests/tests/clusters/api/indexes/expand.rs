@@ -2,9 +2,9 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Expand;
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{Aggregation, ReadKey};
 use borough_proto::limits::{EXPAND_TARGETS_MAX, PAGE_BYTES_MAX};
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;
 use jepsen_tests::cluster::indexes;
@@ -129,7 +129,8 @@ async fn huge_array(http: &Http) -> Result<()> {
         let mut page = query(http, "memos", &body).await?;
         check_eq!(page["items"][0]["expanded"]["signer"]["name"], "Ann");
         body["pageToken"] = page["nextPageToken"].take();
-        let detail = http.post("/v1/memos:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?.detail;
+        let detail =
+            http.post("/v1/memos:query", &body).refused(ProblemType::QueryTooCostly).await?.detail.clone();
         ensure!(detail.contains(&format!("{culprit:?}")) && detail.contains("expand fewer"), "{detail}");
     }
     Ok(())
@@ -143,7 +144,8 @@ async fn huge_array_among_long_values(http: &Http) -> Result<()> {
     }
     let body =
         json!({"scan": true, "filter": "title != null", "orderBy": "title", "expand": {"copies": true}});
-    let detail = http.post("/v1/memos:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?.detail;
+    let detail =
+        http.post("/v1/memos:query", &body).refused(ProblemType::QueryTooCostly).await?.detail.clone();
     ensure!(detail.contains("long2"), "{detail}");
     Ok(())
 }
@@ -154,8 +156,8 @@ async fn huge_array_in_batch(cluster: &Cluster) -> Result<()> {
     for client in [http.rust_client().build()?, http.rust_client().direct(cluster.seeds()).build()?] {
         let keys = ["many", "1"].map(|id| ReadKey::new("memos", id).expand("copies", Expand::all()));
         let results = client.batch_get::<Value>(keys).await?;
-        let kind = results[0].as_ref().err().and_then(|error| ProblemKind::of(error.problem()?));
-        check_eq!(kind, Some(ProblemKind::QUERY_TOO_COSTLY));
+        let kind = results[0].as_ref().err().and_then(|error| ProblemType::of(error.problem()?));
+        check_eq!(kind, Some(ProblemType::QueryTooCostly));
         ensure!(matches!(results[1], Ok(Some(_))), "{:?}", results[1]);
     }
     Ok(())

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::error::ProblemType;
 use borough_proto::limits::{GLOBAL_INDEXES_MAX, SORT_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
@@ -133,7 +133,7 @@ async fn long_keys(http: &Http) -> Result<()> {
     let (path, tag) = (format!("/v1/items/p/{}", "s".repeat(SORT_BYTES_MAX)), "t".repeat(300));
     let document = json!({"tags": [tag, "other"], "text": "x".repeat(700)});
     http.put(&path, &document).expect(201).await?;
-    http.put("/v1/items/q/1", &document).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.put("/v1/items/q/1", &document).refused(ProblemType::UniqueViolation).await?;
     let page = explain(http, "items", json!({"filter": format!(r#"tags:"{tag}" OR tags:"other""#)})).await?;
     check_eq!(members(&page, "id"), ["p"]);
     let tags = Vec::from_iter((0..=UNIQUE_ARRAY_ELEMENTS_MAX).map(|n| n.to_string()));

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
@@ -35,8 +34,8 @@ async fn found(http: &Http, collection: &str, query: &Value) -> Result<String> {
     Ok(ids.concat())
 }
 
-async fn shows(call: Call<'_>, kind: impl Into<ProblemKind> + Copy, spelling: &str) -> Result<()> {
-    let detail = call.refused(kind).await?.detail;
+async fn shows(call: Call<'_>, kind: ProblemType, spelling: &str) -> Result<()> {
+    let detail = call.refused(kind).await?.detail.clone();
     ensure!(detail.contains(spelling), "{spelling} is not in: {detail}");
     Ok(())
 }
@@ -116,7 +115,7 @@ async fn first_day(http: &Http) -> Result<()> {
         check_eq!(items.as_array().map(Vec::len), Some(matches), "{filter}");
     }
     let unindexed = json!({"filter": r#"Sent = "x""#});
-    shows(http.post("/v1/parcels:query", &unindexed), ProblemKind::NO_INDEX, "sent in place of Sent").await?;
+    shows(http.post("/v1/parcels:query", &unindexed), ProblemType::NoIndex, "sent in place of Sent").await?;
     // The index finds nothing, so the query itself reads no document.
     judged(http, "/v1/parcels:query", &json!({"filter": r#"sent = "2024-01-05""#}), Refused("the whole day"))
         .await?;
@@ -450,7 +449,7 @@ async fn queries(http: &Http) -> Result<()> {
     let mixed = json!({"filter": "tags[0] = 1", "scan": true});
     judged(http, "/v1/baskets:query", &mixed, Warned("as in .tags[0]")).await?;
     let unindexed = json!({"filter": "items[0].qty = 1"});
-    shows(http.post("/v1/baskets:query", &unindexed), ProblemKind::NO_INDEX, "as in .items[0].qty").await?;
+    shows(http.post("/v1/baskets:query", &unindexed), ProblemType::NoIndex, "as in .items[0].qty").await?;
     for aggregate in [json!({"select": {"t": {"sum": "qty * price"}}}), json!({"groupBy": ["round(price)"]})]
     {
         shows(http.post("/v1/baskets:aggregate", &aggregate), ProblemType::BadParameter, "no expressions")
@@ -495,7 +494,7 @@ async fn definitions(http: &Http) -> Result<()> {
     let mistaken = json!({"fields": [{"field": "emails[].address", "array": true}], "unique": true});
     let (user, spelling) = (json!({"emails": [{"address": "a"}]}), "write .emails[].address");
     indexed(http, "accounts", &mistaken).await?;
-    shows(http.put("/v1/accounts/a", &user), ProblemKind::INDEX_VALUE, spelling).await?;
+    shows(http.put("/v1/accounts/a", &user), ProblemType::IndexValue, spelling).await?;
     until(HEAL_LIMIT, "the condition", || async {
         let conditions = read(http, "/admin/v1/cluster", "conditions").await?.to_string();
         ensure!(conditions.contains("index accounts/main may have no effect"), "{conditions}");
@@ -511,6 +510,6 @@ async fn definitions(http: &Http) -> Result<()> {
     ensure!(created["warnings"].to_string().contains(spelling), "{created}");
     let rules = json!({"rules": {"real": r#"NOT emails[].address:"x""#}});
     http.patch("/admin/v1/collections/accounts", &rules).expect(200).await?;
-    shows(http.put("/v1/accounts/b", &user), ProblemKind::RULE_VIOLATION, spelling).await?;
+    shows(http.put("/v1/accounts/b", &user), ProblemType::RuleViolation, spelling).await?;
     http.patch("/admin/v1/collections/accounts", &json!({"rules": null})).expect(200).await.map(drop)
 }

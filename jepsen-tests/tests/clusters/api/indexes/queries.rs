@@ -2,7 +2,6 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
@@ -83,7 +82,7 @@ async fn partly_indexed(http: &Http) -> Result<()> {
         check_eq!(sorted, ascending, "{query}");
     }
     for path in ["/v1/wares", "/v1/wares:count"] {
-        http.get(&format!(r#"{path}?filter=color="red""#)).refused(ProblemKind::NO_INDEX).await?;
+        http.get(&format!(r#"{path}?filter=color="red""#)).refused(ProblemType::NoIndex).await?;
     }
     Ok(())
 }
@@ -130,7 +129,7 @@ async fn partitions(http: &Http) -> Result<()> {
     }
     check_eq!(walk(http, "/v1/staff/acme?orderBy=login&pageSize=1", "sort").await?, ["2", "1"]);
     check_eq!(walk(http, "/v1/staff/acme?login=a", "sort").await?, ["2"]);
-    http.get("/v1/staff?login=a").refused(ProblemKind::NO_INDEX).await?;
+    http.get("/v1/staff?login=a").refused(ProblemType::NoIndex).await?;
     http.get("/v1/staff/acme?login=a&reverse=true").refused(ProblemType::BadParameter).await?;
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use futures::TryStreamExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, indexes};
@@ -87,7 +86,7 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     http.create_collection("replies", &json!({"sortKey": true})).await?;
     http.put("/v1/replies/acme/1", &json!({"id": "r1"})).expect(201).await?;
     let mut own = json!({"filter": r#"id = "r1""#});
-    http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    http.post("/v1/replies:query", &own).refused(ProblemType::NoIndex).await?;
     own["scan"] = json!(true);
     check_eq!(sorts(http, "replies", &own).await?, ["1"]);
 
@@ -96,10 +95,10 @@ async fn filters_on_one_id(http: &Http) -> Result<()> {
     http.put("/v1/replies/other/3", &json!({})).expect(201).await?;
     check_eq!(sorts(http, "replies", &own).await?.len(), 2);
     own["scan"] = json!(false);
-    let refusal = http.post("/v1/replies:query", &own).refused(ProblemKind::NO_INDEX).await?;
+    let refusal = http.post("/v1/replies:query", &own).refused(ProblemType::NoIndex).await?;
     ensure!(refusal.detail.contains(r#""acme"/"1""#), "{}", refusal.detail);
     for path in ["/v1/replies?id=r1", r#"/v1/replies:count?filter=id="r1""#] {
-        http.get(path).refused(ProblemKind::NO_INDEX).await?;
+        http.get(path).refused(ProblemType::NoIndex).await?;
     }
     check_eq!(query(http, "replies", &json!({"filter": r#"id = "other""#})).await?["warnings"], Value::Null);
     one_item_stores_an_id(http).await?;
@@ -117,7 +116,7 @@ async fn one_item_stores_an_id(http: &Http) -> Result<()> {
     let bolt = json!({"filter": r#"id = "bolt""#});
     http.post("/v1/jottings:query", &bolt).expect(200).await?;
     http.put("/v1/jottings/acme/last", &json!({"id": "bolt"})).expect(201).await?;
-    http.post("/v1/jottings:query", &bolt).refused(ProblemKind::NO_INDEX).await.map(drop)
+    http.post("/v1/jottings:query", &bolt).refused(ProblemType::NoIndex).await.map(drop)
 }
 
 async fn many_items_store_ids(http: &Http) -> Result<()> {
@@ -177,7 +176,7 @@ pub async fn letter_case(http: &Http) -> Result<()> {
     indexed(http, "nicknames", &by_name).await?;
     http.put("/v1/nicknames/1", &json!({"name": "jürgen"})).expect(201).await?;
     for name in ["JÜRGEN", "ju\u{308}rgen"] {
-        http.put("/v1/nicknames/2", &json!({"name": name})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+        http.put("/v1/nicknames/2", &json!({"name": name})).refused(ProblemType::UniqueViolation).await?;
     }
     http.put("/v1/nicknames/2", &json!({"name": "jurgen"})).expect(201).await.map(drop)
 }

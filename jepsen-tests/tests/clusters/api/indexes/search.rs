@@ -3,7 +3,6 @@
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ReadKey;
-use borough_proto::problem::ProblemKind;
 use borough_proto::query::{Case, Expression};
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
@@ -181,7 +180,8 @@ async fn refusals(http: &Http) -> Result<()> {
         (json!({"filter": "kinds:1", "orderBy": "a, b desc"}), r#""number","array":true},{"field":"a""#),
         (json!({"filter": "draft = true", "orderBy": "score desc"}), "needs an index on (draft, score)"),
     ] {
-        let detail = http.post("/v1/articles:query", &body).refused(ProblemKind::NO_INDEX).await?.detail;
+        let detail =
+            http.post("/v1/articles:query", &body).refused(ProblemType::NoIndex).await?.detail.clone();
         ensure!(detail.contains(advice), "{body}: {detail}");
     }
     for (body, field, limit) in [
@@ -200,8 +200,12 @@ async fn refusals(http: &Http) -> Result<()> {
         ("score=x", "type"),
         ("filter=draft!=true", ":query"),
     ] {
-        let detail =
-            http.get(&format!("/v1/articles?{parameters}")).refused(ProblemType::BadParameter).await?.detail;
+        let detail = http
+            .get(&format!("/v1/articles?{parameters}"))
+            .refused(ProblemType::BadParameter)
+            .await?
+            .detail
+            .clone();
         ensure!(detail.contains(advice) && !detail.contains("PUT"), "{detail}");
     }
     Ok(())
@@ -225,7 +229,7 @@ async fn bounded(http: &Http) -> Result<()> {
     );
     for (member, value) in [("skip", json!(7)), ("totalSize", json!(true))] {
         let body = json!({"filter": filter, "pageSize": 1, "fields": [], member: value});
-        let problem = http.post("/v1/bulky/p:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+        let problem = http.post("/v1/bulky/p:query", &body).refused(ProblemType::QueryTooCostly).await?;
         check_eq!(problem.field.as_deref(), Some(member));
     }
     Ok(())
@@ -250,12 +254,12 @@ async fn unique_elements(http: &Http) -> Result<()> {
     http.delete("/v1/aliases/1").expect(204).await?;
     wait_for(http, &index_path("aliases"), "state", "ready").await?;
     let put = |id: &str, names: Value| http.put(&format!("/v1/aliases/{id}"), &json!({"names": names}));
-    put("2", json!(["d", "A"])).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    put("2", json!(["d", "A"])).refused(ProblemType::UniqueViolation).await?;
     put("2", json!(["d", "D", null, "c"])).expect(201).await?;
     put("0", json!(["b", "e"])).expect(200).await?;
     put("3", json!(["a"])).expect(201).await?;
     for names in [json!("x"), json!([1]), json!([["x"]]), (0..21).map(|n| format!("n{n}")).collect()] {
-        put("4", names).refused(ProblemKind::INDEX_VALUE).await?;
+        put("4", names).refused(ProblemType::IndexValue).await?;
     }
     for (filter, ids) in [
         (r#"names:"E""#, json!(["0"])),
@@ -363,9 +367,9 @@ async fn lifecycle(cluster: &Cluster) -> Result<()> {
     borough(http, &format!("backup run --to {location}"), "", 0).await?;
     borough(http, &format!("restore --from {location} --collection aliases --as copies"), "", 0).await?;
     check_eq!(members(&query(http, "copies", &json!({"filter": r#"names:"Y""#})).await?, "id"), ["heir"]);
-    http.put("/v1/copies/late", &json!({"names": ["z", "y"]})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.put("/v1/copies/late", &json!({"names": ["z", "y"]})).refused(ProblemType::UniqueViolation).await?;
     borough(http, &format!("restore --from {location} --collection talks --as slots"), "", 0).await?;
     let respelled = json!({"at": "2026-03-01T08:30:00Z"});
-    http.put("/v1/slots/late", &respelled).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.put("/v1/slots/late", &respelled).refused(ProblemType::UniqueViolation).await?;
     borough(http, "cluster check --indexes --wait-seconds 60", "", 0).await.map(drop)
 }

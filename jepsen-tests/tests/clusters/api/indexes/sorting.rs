@@ -1,7 +1,7 @@
 //! Queries whose order or `OR` no single index serves.
 
 use anyhow::{Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
@@ -93,7 +93,7 @@ pub async fn partial_and_new_indexes(http: &Http) -> Result<()> {
     let open = json!({"fields": [{"field": "room"}], "where": "done = false"});
     indexes::create(http, "chores", "open", &open).await?;
     check_eq!(super::read(http, r#"/v1/chores:count?filter=room="hall" AND done=false"#, "count").await?, 4);
-    let detail = http.get("/v1/chores?room=hall").refused(ProblemKind::NO_INDEX).await?.detail;
+    let detail = http.get("/v1/chores?room=hall").refused(ProblemType::NoIndex).await?.detail.clone();
     ensure!(detail.contains("done = false"), "{detail}");
 
     let mut body = json!({"filter": r#"room = "hall" AND done = false"#, "orderBy": "n desc", "pageSize": 1});
@@ -116,7 +116,7 @@ pub async fn large_documents(http: &Http) -> Result<()> {
         json!({"filter": r#"id IN ("1", "2", "3")"#, "orderBy": "own desc", "pageSize": 2, "fields": []});
     check_eq!(members(&json!({"items": pages(http, "essays", body.clone()).await?}), "id"), ["3", "2", "1"]);
     body["orderBy"] = json!("same, own");
-    http.post("/v1/essays:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?;
+    http.post("/v1/essays:query", &body).refused(ProblemType::QueryTooCostly).await?;
     body["pageSize"] = json!(3);
     check_eq!(members(&query(http, "essays", &body).await?, "id"), ["1", "2", "3"]);
 
@@ -133,7 +133,8 @@ pub async fn large_documents(http: &Http) -> Result<()> {
     let others: Vec<_> = (1..64).map(|n| format!("f{n} != 1")).collect();
     let filter = format!("own != null AND {}", others.join(" AND "));
     let body = json!({"filter": filter, "orderBy": "own", "scan": true, "fields": []});
-    let detail = http.post("/v1/essays:query", &body).refused(ProblemKind::QUERY_TOO_COSTLY).await?.detail;
+    let detail =
+        http.post("/v1/essays:query", &body).refused(ProblemType::QueryTooCostly).await?.detail.clone();
     ensure!(detail.contains("needs an index on (own)"), "{detail}");
     Ok(())
 }

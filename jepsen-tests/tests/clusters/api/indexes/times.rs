@@ -1,7 +1,7 @@
 //! Index fields of type `timestamp`, the conditions of data format 4 in writes, and misspelled comparisons.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;
@@ -46,7 +46,7 @@ pub async fn run(http: &Http) -> Result<()> {
         1
     );
     for (at, refusal) in
-        [("2026-03-01T08:30:00Z", ProblemKind::UNIQUE_VIOLATION), ("soon", ProblemKind::INDEX_VALUE)]
+        [("2026-03-01T08:30:00Z", ProblemType::UniqueViolation), ("soon", ProblemType::IndexValue)]
     {
         http.put("/v1/talks/d", &json!({"at": at})).refused(refusal).await?;
     }

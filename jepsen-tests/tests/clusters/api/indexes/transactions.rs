@@ -4,7 +4,6 @@ use std::cell::Cell;
 
 use anyhow::Result;
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -88,13 +87,10 @@ async fn counters(http: &Http) -> Result<()> {
     let sale = json!({"add": {"left": -1, "sales.total": 0.1}, "atLeast": {"left": 0}});
     let answers = try_join_all((0..8).map(|_| http.post(add, &sale).send())).await?;
     check_eq!(answers.iter().filter(|answer| answer.status == 200).count(), 3);
-    check_eq!(
-        http.post(add, &sale).refused(ProblemKind::OUT_OF_BOUNDS).await?.field.as_deref(),
-        Some("left")
-    );
+    check_eq!(http.post(add, &sale).refused(ProblemType::OutOfBounds).await?.field.as_deref(), Some("left"));
     check_eq!(read(http, item, "sales").await?, json!({"total": 0.3}));
     let text =
-        http.post(add, &json!({"add": {"left": 1, "name": 1}})).refused(ProblemKind::NOT_A_NUMBER).await?;
+        http.post(add, &json!({"add": {"left": 1, "name": 1}})).refused(ProblemType::NotANumber).await?;
     check_eq!(text.field.as_deref(), Some("name"));
     http.post("/v1/stock/p/b:add", &sale).refused(ProblemType::DocumentNotFound).await?;
     http.post(add, &sale).header("if-match", "\"1\"").refused(ProblemType::PreconditionFailed).await?;

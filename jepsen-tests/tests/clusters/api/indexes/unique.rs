@@ -1,7 +1,7 @@
 //! Unique constraints on a ready index.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -38,7 +38,7 @@ async fn sign_up(http: &Http) -> Result<()> {
             .await?;
     }
     let refused = http.post("/v1/members", &json!({"email": "ada@X.org"})).send().await?;
-    check_eq!(refused.refused_as(&[ProblemKind::UNIQUE_VIOLATION])?.field.as_deref(), Some("email"));
+    check_eq!(refused.refused_as(&[ProblemType::UniqueViolation])?.field.as_deref(), Some("email"));
     check_eq!(refused.json()?["index"], "main");
     ensure!(!refused.json()?.to_string().contains("secret") && refused.header("etag").is_none(), "{refused}");
     check_eq!(owners(http, "ADA@x.org").await?, ["secret"]);
@@ -74,8 +74,8 @@ async fn swap(http: &Http) -> Result<()> {
         };
         assign(&left, &right).expect(200).await?;
         assign(&right, &left).expect(200).await?;
-        assign("same", "same").refused(ProblemKind::UNIQUE_VIOLATION).await?;
-        check_eq!(assign("same", "race").refused(ProblemKind::UNIQUE_VIOLATION).await?.op, Some(1));
+        assign("same", "same").refused(ProblemType::UniqueViolation).await?;
+        check_eq!(assign("same", "race").refused(ProblemType::UniqueViolation).await?.op, Some(1));
         check_eq!(owners(http, &left).await?, [right.as_str()]);
         check_eq!(owners(http, &right).await?, [left.as_str()]);
         check_eq!(owners(http, "same").await?.len(), 0);

@@ -4,7 +4,6 @@ use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Edit, Error};
 use borough_proto::error::ProblemType;
 use borough_proto::limits::{DEADLINE_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX};
-use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -74,7 +73,7 @@ async fn documents(http: &Http) -> Result<()> {
     update("1", json!({"add": {"n": 1}})).key("add").expect(200).await?;
     http.post("/v1/subscribers/1:add", &json!({"add": {"n": 1}})).key("add").expect(422).await?;
     check_eq!(update("1", join.clone()).key("join").expect(201).await?.json()?, first.json()?);
-    update("2", join).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    update("2", join).refused(ProblemType::UniqueViolation).await?;
     update("2", json!({})).refused(ProblemType::DocumentNotFound).await?;
     update("2", json!({"orCreate": {}})).header("if-match", "*").expect(412).await?;
     for (changes, status, field) in [
@@ -157,8 +156,8 @@ async fn arrays(http: &Http) -> Result<()> {
     let update = |id: &str, changes: Value| http.post(&format!("/v1/handles/{id}:update"), &changes);
     let claim = |id: &str, names: Value| update(id, json!({"addToSet": {"names": names}, "orCreate": {}}));
     claim("1", json!(["a", "b"])).expect(201).await?;
-    claim("2", json!(["c", "b"])).refused(ProblemKind::UNIQUE_VIOLATION).await?;
-    claim("1", json!([7])).refused(ProblemKind::INDEX_VALUE).await?;
+    claim("2", json!(["c", "b"])).refused(ProblemType::UniqueViolation).await?;
+    claim("1", json!([7])).refused(ProblemType::IndexValue).await?;
     update("1", json!({"remove": {"names": ["b"]}})).expect(200).await?;
     claim("2", json!(["c", "b"])).expect(201).await?;
     http.post("/v1/handles/1:deleteAll", &json!({})).expect(200).await?;

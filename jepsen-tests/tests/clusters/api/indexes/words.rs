@@ -1,7 +1,7 @@
 //! Word search, through its indexes and by a scan.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::{Http, segment};
@@ -28,7 +28,7 @@ pub async fn run(http: &Http) -> Result<()> {
     let search = |text: &str| format!("WORDS(subject, body) MATCH {}", json!(text));
     let problem = http
         .post("/v1/helpdesk:query", &json!({"filter": search("x")}))
-        .refused(ProblemKind::NO_INDEX)
+        .refused(ProblemType::NoIndex)
         .await?;
     ensure!(problem.detail.contains(r#""type":"words""#), "{}", problem.detail);
     borough(http, "index create helpdesk all --field subject:words --field body:words --wait", "", 0).await?;

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use borough_client::Error;
 use borough_client::http_api::{IndexDefinition, IndexField, OnDelete, ReferenceDefinition};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
@@ -44,7 +44,7 @@ pub async fn duplicates(http: &Http) -> Result<()> {
     for command in ["apply - --dry-run", create] {
         printed(http, command, file).await?;
     }
-    http.post("/v1/guests", &json!({"email": "BOB"})).refused(ProblemKind::UNIQUE_VIOLATION).await.map(drop)
+    http.post("/v1/guests", &json!({"email": "BOB"})).refused(ProblemType::UniqueViolation).await.map(drop)
 }
 
 pub async fn orphans(http: &Http) -> Result<()> {
@@ -71,7 +71,7 @@ pub async fn orphans(http: &Http) -> Result<()> {
         matches!(&refused, Err(Error::Violated { violations, .. }) if violations.findings.len() == 3),
         "{refused:?}"
     );
-    http.put("/v1/cases/nobody/1", &json!({})).refused(ProblemKind::MISSING_REFERENCE).await?;
+    http.put("/v1/cases/nobody/1", &json!({})).refused(ProblemType::MissingReference).await?;
     borough(http, "delete firms acme", "", 1).await?.says("still refer")?;
     printed(http, "apply -", &file.replace(" }", ", enforceAtOnce = true }")).await?;
 

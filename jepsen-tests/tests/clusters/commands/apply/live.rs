@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use anyhow::{Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
@@ -156,12 +156,12 @@ pub async fn mistyped(http: &Http) -> Result<()> {
     }
     blocked_by(http, 24).await?;
     reshard::run(http, halves[0], true).await?;
-    http.get("/v1/visits?orderBy=at").refused(ProblemKind::INDEX_BUILDING).await?;
+    http.get("/v1/visits?orderBy=at").refused(ProblemType::IndexBuilding).await?;
     for id in 0..24 {
         write(id, json!(id.to_string())).expect(200).await?;
     }
     indexes::wait_ready(http, "visits", "byTime").await?;
-    write(0, json!(0)).refused(ProblemKind::INDEX_VALUE).await?;
+    write(0, json!(0)).refused(ProblemType::IndexValue).await?;
     check_eq!(printed(http, "list visits --order-by at", "").await?.lines().count(), 24);
     borough(http, "cluster check --indexes --wait-seconds 60", "", 0).await.map(drop)
 }
@@ -180,7 +180,7 @@ pub async fn racing_misfits(http: &Http) -> Result<()> {
             match answer.status {
                 200 | 201 => ensure!(!is_ready().await?, "the index is ready with a misfit"),
                 422 => ensure!(is_ready().await?, "refused by an index that is not ready"),
-                _ => drop(answer.refused_as(&[ProblemKind::CONTENDED])?),
+                _ => drop(answer.refused_as(&[ProblemType::Contended])?),
             }
             let answer = http.put(&path, &json!({"name": turn.to_string()})).send().await?;
             ensure!(matches!(answer.status, 200 | 201), "{answer}");

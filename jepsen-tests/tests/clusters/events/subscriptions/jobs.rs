@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Job};
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{format_time, parse_time};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::problem::ProblemKind;
 use borough_proto::token::now_ms;
 use futures::FutureExt as _;
 use jepsen_tests::check_eq;
@@ -70,7 +70,7 @@ pub async fn delayed(cluster: &Cluster) -> Result<()> {
     for n in 0..4 {
         http.put(&path(n), &json!({"runAt": NEVER, "n": large(n)})).expect(201).await?;
     }
-    let problem = http.put(&path(4), &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
+    let problem = http.put(&path(4), &json!({})).refused(ProblemType::ChangesFull).await?;
     ensure!(problem.detail.contains("not due yet"), "{problem:?}");
     http.delete(&path(0)).expect(204).await?;
     http.put(&path(4), &json!({"n": 4})).expect(201).await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::http::Http;
@@ -28,7 +28,7 @@ pub async fn drops(cluster: &Cluster) -> Result<()> {
         queue.add("a", large(n)).await?;
     }
     queue.wait_at_most("bytes", HELD_BYTES_MAX / 2).await?;
-    let problem = queue.call("pull", json!({"wait": "20s"})).refused(ProblemKind::POSITION_EXPIRED).await?;
+    let problem = queue.call("pull", json!({"wait": "20s"})).refused(ProblemType::PositionExpired).await?;
     ensure!(
         problem.detail.starts_with("2 events are missing") && problem.detail.contains(":seek"),
         "{problem:?}"
@@ -61,13 +61,13 @@ pub async fn refuses(http: &Http) -> Result<()> {
             operator.finds("the backlog of subscription full is 5").await?;
         }
     }
-    let problem = http.put("/v1/full/a", &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
+    let problem = http.put("/v1/full/a", &json!({})).refused(ProblemType::ChangesFull).await?;
     ensure!(problem.detail.contains("`borough subscription delete full`"), "{problem:?}");
     // Whether the full shard coordinates or participates, nothing is applied.
     let mut ops: Vec<_> =
         ["a", "b", "c", "d", "e", "f"].map(|id| json!({"collection": "full", "id": id, "put": {}})).into();
     for _ in 0..ops.len() {
-        http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemKind::CHANGES_FULL).await?;
+        http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemType::ChangesFull).await?;
         ops.rotate_left(1);
     }
     for _ in 0..2 {
@@ -106,7 +106,7 @@ pub async fn removals(http: &Http) -> Result<()> {
         http.put(&format!("/v1/stuck/a/{n}"), &json!({"n": large(n)})).expect(201).await?;
     }
     http.put("/v1/stuck/a/brief?ttl=0.5s", &json!({"n": large(3)})).expect(201).await?;
-    http.put("/v1/stuck/a/more", &json!({})).refused(ProblemKind::CHANGES_FULL).await?;
+    http.put("/v1/stuck/a/more", &json!({})).refused(ProblemType::ChangesFull).await?;
     http.delete("/v1/owners/a/ada").expect(204).await?;
     http.delete("/v1/stuck/a/0").expect(204).await?;
     until(HEAL_LIMIT, "the events of five writes, an unset, a deletion and an expiry", || async {

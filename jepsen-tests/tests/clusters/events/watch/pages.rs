@@ -1,7 +1,7 @@
 //! The collection option, and the feed as pages.
 
 use anyhow::{Result, ensure};
-use borough_client::{ProblemKind, ProblemType};
+use borough_client::{ProblemType};
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
@@ -11,12 +11,12 @@ use super::{configure, drain, kinds, record, text, write_round};
 
 pub async fn option(http: &Http) -> Result<()> {
     let plain = configure(http, "options", json!({"sortKey": true, "defaultTtl": "60s"})).await?;
-    http.get("/v1/options:watch").refused(ProblemKind::CHANGES_NOT_RECORDED).await?;
+    http.get("/v1/options:watch").refused(ProblemType::ChangesNotRecorded).await?;
     let mut recorded = plain.clone();
     recorded["changes"] = json!({"images": "after"});
     check_eq!(configure(http, "options", json!({"changes": {}})).await?, recorded);
     check_eq!(configure(http, "options", json!({"sortKey": true, "defaultTtl": "60s"})).await?, recorded);
-    http.get("/v1/options:watch?images=both").refused(ProblemKind::CHANGES_NOT_RECORDED).await?;
+    http.get("/v1/options:watch?images=both").refused(ProblemType::ChangesNotRecorded).await?;
     for changes in [json!(true), json!([]), json!({"images": "all"}), json!({"image": "both"})] {
         let answer =
             http.put("/admin/v1/collections/options", &json!({"changes": changes})).expect(400).await?;
@@ -120,7 +120,7 @@ pub async fn partition(http: &Http) -> Result<()> {
 
     configure(http, "pets", json!({"changes": null})).await?;
     record(http, "pets").await?;
-    http.get(&format!("{PATH}pageToken={token}")).refused(ProblemKind::POSITION_EXPIRED).await?;
+    http.get(&format!("{PATH}pageToken={token}")).refused(ProblemType::PositionExpired).await?;
     check_eq!(live.problem().await?["status"], 410);
     check_eq!(drain(http, &format!("{PATH}from=oldest&pageSize=1"), "").await?.0.len(), 1);
     Ok(())
@@ -139,7 +139,7 @@ pub async fn paused(http: &Http) -> Result<()> {
     http.put("/v1/paused/quiet", &json!({})).expect(201).await?;
     record(http, "paused").await?;
     for (path, token) in [(PATH, joined), (PATH, oldest), (BUSY, unread)] {
-        http.get(&format!("{path}pageToken={token}")).refused(ProblemKind::POSITION_EXPIRED).await?;
+        http.get(&format!("{path}pageToken={token}")).refused(ProblemType::PositionExpired).await?;
     }
     Ok(())
 }
@@ -174,7 +174,7 @@ pub async fn is_expired(http: &Http, name: &str, token: &str, cause: &str) -> Re
     for (wait, accept) in [("0s", "*/*"), ("20s", "*/*"), ("0s", "text/event-stream")] {
         let call =
             http.get(&format!("/v1/{name}:watch?wait={wait}&pageToken={token}")).header("accept", accept);
-        let detail = call.refused(ProblemKind::POSITION_EXPIRED).await?.detail;
+        let detail = call.refused(ProblemType::PositionExpired).await?.detail.clone();
         ensure!(detail.contains(cause) && detail.contains("from=documents"), "{detail}");
     }
     Ok(())

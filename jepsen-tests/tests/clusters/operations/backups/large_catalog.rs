@@ -1,7 +1,7 @@
 //! Many definitions are applied, restored and pruned in few changes of the catalog.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, replicas};
 use serde_json::json;
@@ -58,7 +58,7 @@ references.owner = { field = "id", to = "users", onDelete = "restrict" }
     shell.ok("backup run --to @").await?;
     in_few_changes(cluster, Box::pin(shell.ok("restore --from @ --replace"))).await.context("restore")?;
     check_eq!(dump().await?, defined);
-    http.put("/v1/c050/2", &document).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    http.put("/v1/c050/2", &document).refused(ProblemType::UniqueViolation).await?;
 
     // Only the stored document shows that this path lacks its leading dot.
     let mistaken = file("indexes.d = { fields = [{ field = \"lines[0]\" }] }\n");

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, Options, Router};
@@ -55,7 +55,7 @@ async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -
     new.patch(USERS, &json!({"rules": {"adult": "age >= 18"}})).expect(200).await?;
     is_refused(released, old, &backup, "has rules").await?;
     old.put(USERS, &json!({})).expect(200).await?;
-    old.put("/v1/users/child", &json!({"age": 9})).refused(ProblemKind::INDEX_VALUE).await?;
+    old.put("/v1/users/child", &json!({"age": 9})).refused(ProblemType::IndexValue).await?;
     copies_are_whole_or_refused(released, old, new).await?;
     indexes::create(new, "users", "new", &partial).await?;
     copies_are_whole_or_refused(released, old, new).await?;
@@ -68,7 +68,7 @@ async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -
     std::fs::write(&file, "[collections.users]\n")?;
     check_eq!(fails(released, old, &["apply", &file, "--prune"]).await?, None::<String>);
     old.put("/v1/users/live", &json!({"email": "a", "age": 20})).expect(201).await?;
-    old.patch("/v1/users/gone", &json!({"deletedAt": null})).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+    old.patch("/v1/users/gone", &json!({"deletedAt": null})).refused(ProblemType::UniqueViolation).await?;
 
     borough(new, &format!("backup run --to {location}"), "", 0).await?;
     let target = &standby.http();
@@ -84,9 +84,9 @@ async fn release_0_3_ignores_no_rule_and_takes_no_partial_index_for_complete() -
     drop(worker);
     is_refused(released, target, &["standby", "promote", "--installed"], "upgrade borough").await?;
     borough(target, &format!("standby promote --from {location}"), "", 0).await?;
-    target.put("/v1/users/child", &json!({"age": 9})).refused(ProblemKind::RULE_VIOLATION).await?;
+    target.put("/v1/users/child", &json!({"age": 9})).refused(ProblemType::RuleViolation).await?;
     let revive = target.patch("/v1/users/gone", &json!({"deletedAt": null}));
-    revive.refused(ProblemKind::UNIQUE_VIOLATION).await.map(drop)
+    revive.refused(ProblemType::UniqueViolation).await.map(drop)
 }
 
 async fn copies_are_whole_or_refused(released: &Path, old: &Http, new: &Http) -> Result<()> {
@@ -110,7 +110,7 @@ async fn is_hidden(old: &Http) -> Result<()> {
     for path in ["/v1/users?email=a", "/v1/users:count?email=a", "/v1/users?orderBy=at"] {
         old.get(path).expect(400).await?;
     }
-    old.post("/v1/users:query", &json!({"filter": "email = \"a\""})).refused(ProblemKind::NO_INDEX).await?;
+    old.post("/v1/users:query", &json!({"filter": "email = \"a\""})).refused(ProblemType::NoIndex).await?;
     let scan = json!({"filter": "email = \"a\"", "scan": true});
     let found = old.post("/v1/users:query", &scan).expect(200).await?.json()?;
     check_eq!(found["items"][0]["id"], json!("gone"));

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::error::ProblemType;
-use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
@@ -77,7 +76,7 @@ async fn refusals_name_the_setting_and_change_nothing() -> Result<()> {
         let mut ops = vec![json!({"collection": "small", "id": other, "put": {}})];
         ops.insert(position, costly.clone());
         let problem =
-            http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemKind::WRITE_TOO_COSTLY).await?;
+            http.post("/v1:transact", &json!({"ops": ops})).refused(ProblemType::WriteTooCostly).await?;
         ensure!(problem.detail.contains("limits.request-work-max"), "{problem:?}");
         check_eq!(problem.op, Some(position as u32));
         check_eq!(http.document(&format!("/v1/small/{other}")).await?, None::<Value>);
@@ -142,7 +141,7 @@ async fn the_costliest_requests_stop_no_server() -> Result<()> {
                 if is_read {
                     ensure!([200, 400, 503].contains(&answer.status), "{}: {}", answer.what, answer.status);
                 } else if answer.status != 200 {
-                    answer.refused_as(&[ProblemKind::WRITE_TOO_COSTLY, ProblemType::Overloaded.into()])?;
+                    answer.refused_as(&[ProblemType::WriteTooCostly, ProblemType::Overloaded])?;
                 }
             }
         }

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
+use borough_proto::error::ProblemType;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::problem::ProblemKind;
 use borough_proto::wire;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::fault::breakpoint::Breakpoint;
@@ -97,7 +97,7 @@ async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClie
     ensure!(is_refused(&client.install(restore.id, 0, 6, foreign).await, "another shard or collection"));
     assert_eq!(client.cut("chain").await?.definitions.unwrap_or_default().collections.len(), 1);
 
-    until(HEAL_LIMIT, "the router's map", || http.get("/v1/copy/1").refused(ProblemKind::RESTORING)).await?;
+    until(HEAL_LIMIT, "the router's map", || http.get("/v1/copy/1").refused(ProblemType::Restoring)).await?;
     let ops = ["users", "copy"].map(|name| json!({"collection": name, "id": name, "put": {}}));
     for call in [
         http.get("/v1/copy"),
@@ -107,11 +107,11 @@ async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClie
         http.post("/v1/copy", &json!({})).key("key"),
         http.post("/v1:transact", &json!({"ops": ops})),
     ] {
-        call.refused(ProblemKind::RESTORING).await?;
+        call.refused(ProblemType::Restoring).await?;
     }
     let direct = Client::builder().direct(cluster.seeds()).deadline(Duration::from_secs(3)).build()?;
     let error = direct.collection::<Value>("copy").get("1").await.err().context("a direct read succeeded")?;
-    assert_eq!(error.problem().and_then(ProblemKind::of), Some(ProblemKind::RESTORING), "{error}");
+    assert_eq!(error.problem().and_then(ProblemType::of), Some(ProblemType::Restoring), "{error}");
 
     ensure!(is_refused(&client.raise(restore.id, u64::MAX, 0).await, "out of range"));
     http.put("/v1/users/expiring?ttl=3600s", &json!({})).expect(201).await?;

@@ -5,7 +5,7 @@ mod fixture;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
@@ -103,7 +103,7 @@ async fn transfer_crashes(fixture: &mut Fixture, point: &str) -> Result<()> {
         let locked = format!("/v1/users/{}", transfer.ids[1]);
         let patch = || transfer.http.patch(&locked, &json!({})).header("borough-timeout-ms", "300");
         // On a busy machine the deadline may pass before the refusal arrives.
-        until(LIMIT, "503 contended", || patch().refused(ProblemKind::CONTENDED)).await?;
+        until(LIMIT, "503 contended", || patch().refused(ProblemType::Contended)).await?;
     }
     fixture.restart(fixture.coordinator).await?;
     let committed = point != "prepared";

@@ -8,8 +8,8 @@ use std::ops::Range;
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Point, Storage, Worker, connect, read_documents};
 use borough_proto::document::parse_etag;
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::headers;
-use borough_proto::problem::ProblemKind;
 use futures::future::{LocalBoxFuture, try_join_all};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
@@ -272,7 +272,7 @@ async fn unique_values(http: &Http, steps: &Steps<'_>) -> Result<()> {
     for round in STEPS {
         steps.next().await?;
         for email in 0..DOCUMENTS {
-            claim(round + 1, email).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+            claim(round + 1, email).refused(ProblemType::UniqueViolation).await?;
             http.delete(&owner(round, email)).expect(204).await?;
             claim(round + 1, email).expect(201).await?;
         }

@@ -275,6 +275,7 @@ pub struct LeaseStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub lease_expires: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<crate::error::ProblemMembers>))]
     pub problem: Option<Problem>,
 }
 

@@ -46,7 +46,7 @@ proptest! {
     }
 }
 
-fn plan(request: Value) -> Result<AggregatePlan, FullProblem> {
+fn plan(request: Value) -> Result<AggregatePlan, Problem> {
     let definition = IndexDefinition::new([IndexField::timestamp("at")]);
     let index = wire::IndexInfo { id: 1, state: wire::IndexState::Ready.into(), ..definition.into() };
     let map = ClusterMap::try_from(wire::ClusterMap { indexes: vec![index], ..Default::default() }).unwrap();

@@ -6,13 +6,13 @@ use serde_json::json;
 use super::*;
 use crate::http_api::{IndexDefinition, IndexField};
 
-fn plan(filter: &str, order_by: &str) -> Result<Plan, FullProblem> {
+fn plan(filter: &str, order_by: &str) -> Result<Plan, Problem> {
     let collection = wire::CollectionInfo { id: 1, name: "items".to_owned(), ..Default::default() };
     let fields = IndexDefinition::new([IndexField::number("a"), IndexField::number("b")]).unique();
     let index = wire::IndexInfo { id: 2, collection: 1, state: IndexState::Ready.into(), ..fields.into() };
     let map = ClusterMap::try_from(wire::ClusterMap { indexes: vec![index], ..Default::default() }).unwrap();
     let criteria = Criteria::parse(filter, order_by, &[]);
-    let criteria = criteria.map_err(|invalid| FullProblem::invalid(ProblemType::BadParameter, invalid))?;
+    let criteria = criteria.map_err(|invalid| Problem::invalid(ProblemType::BadParameter, invalid))?;
     Plan::new(&map, &collection, None, &criteria)
 }
 

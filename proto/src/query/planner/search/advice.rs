@@ -7,10 +7,10 @@ use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
 use super::words::BY_MATCH;
+use crate::error::{Problem, ProblemType};
 use crate::format::Feature;
 use crate::http_api::{FieldType, Folding, Index};
 use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::shape::{GUESSED_TYPES, suggested_name};
 use crate::query::{Case, Invalid, arrays, path, plan};
 use crate::wire::{self, FieldKind, IndexField, IndexState};
@@ -79,7 +79,7 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
 }
 
 /// The problem for a query that no index serves, with the best advice for it.
-pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
+pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
         return plan::building(fit.index);
     }
@@ -106,13 +106,13 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
     let can_scan = hint.is_none() && !is_in_url;
     let needs_query = hint.is_none() && is_in_url && missing.is_none();
     let problem =
-        FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new(parameter, hint.unwrap_or_else(advice)));
+        Problem::invalid(ProblemType::NoIndex, Invalid::new(parameter, hint.unwrap_or_else(advice)));
     // Clients of release 0.7 cannot read a definition that names its folding.
     let suggested = needed(scope, terms).filter(|index| can_scan && index.folding() != Some(Folding::Ascii));
     let suggested_index = suggested.map(|index| {
         let mut definition = Index::from(&index).definition();
         definition.folding = None;
-        Box::new(definition)
+        definition
     });
     let recased = |path: &str| {
         let mut indexed =
@@ -125,8 +125,10 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> FullProblem {
         .checks
         .iter()
         .find_map(|check| path::guess(&check.path).or_else(|| recased(&check.path)));
-    let problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
-    FullProblem { can_scan, suggested_index, needs_query, ..problem }
+    let mut problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
+    (problem.can_scan, problem.suggested_index, problem.needs_query) =
+        (can_scan, suggested_index, needs_query);
+    problem
 }
 
 /// What a query that scans or sorts needs in order to do neither.

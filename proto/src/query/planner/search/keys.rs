@@ -12,10 +12,10 @@ use super::scope::Scope;
 use super::terms::{Relation, Terms};
 use super::{Search, Selection, bad, guard};
 use crate::ClusterMap;
+use crate::error::Problem;
 use crate::format::Feature;
 use crate::http_api::QueryRequest;
 use crate::limits::{ID_BYTES_MAX, SHORTCUT_KEYS_MAX, SORT_BYTES_MAX};
-use crate::problem::FullProblem;
 use crate::query::expression::IdBound;
 use crate::query::filter::{Operator, within};
 use crate::query::value::Value;
@@ -38,7 +38,7 @@ impl Search {
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
-    ) -> Option<Result<Selection, FullProblem>> {
+    ) -> Option<Result<Selection, Problem>> {
         let terms = Terms::new(self.filter.as_ref(), &[]);
         if !self.may_name_partitions(map, collection, &terms) {
             return None;
@@ -58,7 +58,7 @@ impl Search {
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
-    ) -> Option<Result<Selection, FullProblem>> {
+    ) -> Option<Result<Selection, Problem>> {
         self.filter.as_ref().filter(|filter| filter.has_search())?;
         let partitions = Some(self.named_partitions(map, collection)?);
         let is_partition_inferred = self.request.page_token.is_none();
@@ -107,7 +107,7 @@ impl Search {
     }
 
     /// Refuses a range of sort keys outside a partition.
-    pub(super) fn forbid_range(&self, collection: &wire::CollectionInfo) -> Result<(), FullProblem> {
+    pub(super) fn forbid_range(&self, collection: &wire::CollectionInfo) -> Result<(), Problem> {
         let Some((name, _)) = bounds(&self.request).next() else { return Ok(()) };
         let detail = format!(
             "applies to the sort keys of one id; use /v1/{}/{{id}}:query or :aggregate",

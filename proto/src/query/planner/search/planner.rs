@@ -20,7 +20,7 @@ use super::scope::{Access, Scope};
 use super::terms::Terms;
 use super::{BY_KEY, Omission, SORTED, Search, Selection, advice, bad, decode};
 use crate::ClusterMap;
-use crate::problem::FullProblem;
+use crate::error::Problem;
 use crate::query::plan;
 use crate::wire::{self, IndexState};
 
@@ -50,7 +50,7 @@ impl Search {
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
-    ) -> Result<Selection, FullProblem> {
+    ) -> Result<Selection, Problem> {
         if partition.is_none() {
             self.forbid_range(collection)?;
         }
@@ -76,7 +76,7 @@ impl Search {
 }
 
 impl<'a> Planner<'a> {
-    fn plan(&self) -> Result<Selection, FullProblem> {
+    fn plan(&self) -> Result<Selection, Problem> {
         let best = self.best_index();
         let by_key = self.order_without_index();
         let by_words =
@@ -161,7 +161,7 @@ impl<'a> Planner<'a> {
         self.search.filter.is_none() && self.continued == Some(SORTED)
     }
 
-    fn read_index(&self, fit: Fit<'a>) -> Result<Selection, FullProblem> {
+    fn read_index(&self, fit: Fit<'a>) -> Result<Selection, Problem> {
         if self.search.exact {
             self.terms.check_types(fit.index).map_err(bad)?;
         }
@@ -212,7 +212,7 @@ impl<'a> Planner<'a> {
     }
 
     /// Why there is no plan. `building` is an index that will serve the query once it is ready.
-    fn refusal(&self, building: Option<Fit<'a>>) -> FullProblem {
+    fn refusal(&self, building: Option<Fit<'a>>) -> Problem {
         match building {
             Some(fit) => {
                 assert!(!is_ready(&fit), "the ready index {} was passed over", fit.index.id);
@@ -223,7 +223,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn resume(&self, selection: &mut Selection) -> Result<(), FullProblem> {
+    fn resume(&self, selection: &mut Selection) -> Result<(), Problem> {
         self.token.map_or(Ok(()), |token| selection.resume(token))
     }
 

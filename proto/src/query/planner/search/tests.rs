@@ -14,13 +14,13 @@ fn map(state: IndexState) -> ClusterMap {
     ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap()
 }
 
-fn posted(map: &ClusterMap, filter: &str, order_by: &str, scan: bool) -> Result<Selection, FullProblem> {
+fn posted(map: &ClusterMap, filter: &str, order_by: &str, scan: bool) -> Result<Selection, Problem> {
     let (filter, order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
     let request = QueryRequest { filter, order_by, scan: Some(scan), ..Default::default() };
     Search::new(request)?.plan(map, &wire::CollectionInfo::default(), None)
 }
 
-fn in_url(filter: &str, order_by: &str) -> Result<UrlPlan, FullProblem> {
+fn in_url(filter: &str, order_by: &str) -> Result<UrlPlan, Problem> {
     UrlPlan::new(&map(IndexState::Ready), &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
 }
 
@@ -77,7 +77,7 @@ fn a_query_that_only_lacks_an_index_says_so_in_members() {
     let by_age = IndexDefinition::new([IndexField::string("city"), IndexField::number("age")]);
     for (filter, index) in [(r#"city = "Oslo" AND age > 3"#, Some(by_age)), ("NOT age = 3", None)] {
         let problem = posted(&map, filter, "", false).unwrap_err();
-        assert_eq!((problem.can_scan, problem.suggested_index), (true, index.map(Box::new)), "{filter}");
+        assert_eq!((problem.can_scan, &problem.suggested_index), (true, &index), "{filter}");
         assert!(posted(&map, filter, "", true).is_ok(), "{filter}");
     }
 }
@@ -471,7 +471,7 @@ fn planned(
     map: &ClusterMap,
     partition: Option<&str>,
     request: serde_json::Value,
-) -> Result<Selection, FullProblem> {
+) -> Result<Selection, Problem> {
     let collection = wire::CollectionInfo { sort_key: true, ..Default::default() };
     Search::new(serde_json::from_value(request).unwrap())?.plan(map, &collection, partition)
 }

@@ -15,10 +15,9 @@ use serde_json::json;
 use super::scope::Scope;
 use super::terms::Terms;
 use super::{Join, Omission, Search, Selection, advice, bad, text_times};
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::QueryRequest;
 use crate::limits::FILTER_BYTES_MAX;
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::expression::Test;
 use crate::query::filter::{Comparison, Criteria, Operand, Operator};
 use crate::query::plan::{Plan, is_for_ranges};
@@ -57,7 +56,7 @@ impl UrlPlan {
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
         parameters: (&str, &str, &[(String, String)]),
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         Self::for_page(map, collection, partition, parameters, None)
     }
 
@@ -72,7 +71,7 @@ impl UrlPlan {
         partition: Option<&str>,
         (filter, order_by, equal): (&str, &str, &[(String, String)]),
         token: Option<&str>,
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         let url = Url { map, collection, partition, filter, order_by, equal };
         let resume = |mut plan: Self| token.map_or(Ok(()), |token| plan.resume(token)).map(|()| plan);
         let released = url.released_plan();
@@ -94,7 +93,7 @@ impl UrlPlan {
         collection: &wire::CollectionInfo,
         filter: &str,
         equal: &[(String, String)],
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         let url = Url { map, collection, partition: None, filter, order_by: "", equal };
         url.released_plan().or_else(|refusal| {
             let by_key = Self::counting_by_key(map, collection, filter).filter(|_| equal.is_empty());
@@ -122,7 +121,7 @@ impl UrlPlan {
     ///
     /// # Errors
     /// `bad-page-token` if the token belongs to another query.
-    pub fn resume(&mut self, token: &str) -> Result<(), FullProblem> {
+    pub fn resume(&mut self, token: &str) -> Result<(), Problem> {
         match self {
             Self::Range(plan) => plan.resume(token),
             Self::Selection(selection) => selection.resume(token),
@@ -136,18 +135,18 @@ impl UrlPlan {
 }
 
 impl Url<'_> {
-    fn criteria(&self) -> Result<Criteria<'_>, FullProblem> {
+    fn criteria(&self) -> Result<Criteria<'_>, Problem> {
         Criteria::parse(self.filter, self.order_by, self.equal).map_err(bad)
     }
 
-    fn search(&self, filter: String, token: Option<&str>) -> Result<Search, FullProblem> {
+    fn search(&self, filter: String, token: Option<&str>) -> Result<Search, Problem> {
         let (filter, order_by) = (Some(filter), Some(self.order_by.to_owned()));
         let page_token = token.map(str::to_owned);
         Search::new(QueryRequest { filter, order_by, page_token, ..Default::default() })
     }
 
     /// The plan that earlier releases choose, or else the reason why no single range serves the query.
-    fn released_plan(&self) -> Result<UrlPlan, FullProblem> {
+    fn released_plan(&self) -> Result<UrlPlan, Problem> {
         self.single_range().or_else(|refusal| {
             if self.filter.len() > FILTER_BYTES_MAX {
                 return Err(refusal);
@@ -169,7 +168,7 @@ impl Url<'_> {
             && index.is_some_and(|index| Omission::of(self.collection, index).is_some())
     }
 
-    fn single_range(&self) -> Result<UrlPlan, FullProblem> {
+    fn single_range(&self) -> Result<UrlPlan, Problem> {
         let criteria = self.criteria()?;
         let mut plan = Plan::new(self.map, self.collection, self.partition, &criteria)?;
         // The planner of `:query` refuses it, and says why.
@@ -219,7 +218,7 @@ impl Url<'_> {
     }
 
     /// Asks the planner of `:query`. `refusal` says why [`Self::released_plan`] does not serve this page.
-    fn query_plan(&self, token: Option<&str>, refusal: FullProblem) -> Result<UrlPlan, FullProblem> {
+    fn query_plan(&self, token: Option<&str>, refusal: Problem) -> Result<UrlPlan, Problem> {
         let is_within_limits = refusal.limit.is_none();
         self.plan_or_refuse(token, refusal).map_err(|problem| {
             let advised = (is_within_limits && is_bad_parameter(&problem)).then(|| self.unfit_index());
@@ -228,7 +227,7 @@ impl Url<'_> {
     }
 
     /// The refusal that says why an index of the query's fields does not serve it. Earlier releases prefer that one.
-    fn unfit_index(&self) -> Option<FullProblem> {
+    fn unfit_index(&self) -> Option<Problem> {
         let search = self.exact_search()?;
         let scope = Scope::new(&search, self.map, self.collection, self.partition);
         let terms = Terms::new(search.filter.as_ref(), &search.order);
@@ -236,7 +235,7 @@ impl Url<'_> {
         search.plan(self.map, self.collection, self.partition).err()
     }
 
-    fn plan_or_refuse(&self, token: Option<&str>, refusal: FullProblem) -> Result<UrlPlan, FullProblem> {
+    fn plan_or_refuse(&self, token: Option<&str>, refusal: Problem) -> Result<UrlPlan, Problem> {
         if self.filter.len() > FILTER_BYTES_MAX {
             return Err(refusal);
         }
@@ -247,7 +246,7 @@ impl Url<'_> {
         let search = Search { is_in_url: true, ..self.search(filter, token)? };
         let problem = match search.plan(self.map, self.collection, self.partition) {
             Ok(selection) => return Ok(UrlPlan::Query(Box::new(selection))),
-            Err(problem) if ProblemKind::of(&problem) == Some(ProblemKind::NO_INDEX) => problem,
+            Err(problem) if ProblemType::of(&problem) == Some(ProblemType::NoIndex) => problem,
             Err(problem) => return Err(problem),
         };
         // A refusal that names another parameter, such as a misspelled one, is the more precise.
@@ -262,14 +261,15 @@ impl Url<'_> {
         if is_no_index {
             return Err(problem);
         }
-        let mut retyped = FullProblem::new(ProblemType::BadParameter, problem.detail.clone());
+        let mut retyped = Problem::new(ProblemType::BadParameter, problem.detail.clone());
         retyped.field.clone_from(&problem.field);
-        Err(FullProblem { needs_query: problem.needs_query, ..retyped })
+        retyped.needs_query = problem.needs_query;
+        Err(retyped)
     }
 
     /// Refuses what would otherwise silently match nothing: a parameter that is not an indexed field, such as `page=2`,
     /// or a value whose type differs from that of its field's indexes.
-    fn mistake(&self, refusal: &FullProblem) -> Option<FullProblem> {
+    fn mistake(&self, refusal: &Problem) -> Option<Problem> {
         let is_unknown =
             |term: &Comparison<'_>| term.field != "id" && self.indexed(&term.field).next().is_none();
         let Some(unknown) =
@@ -291,16 +291,13 @@ impl Url<'_> {
         // Earlier releases give `no-index` beside a filter such as `IN`.
         let is_beyond_range = self.criteria().is_err()
             && self.search(self.filter.to_owned(), None).is_ok_and(|it| has_only_terms(&it));
-        let kind = if is_beyond_range { ProblemKind::NO_INDEX } else { ProblemType::BadParameter.into() };
-        Some(FullProblem::invalid(
-            kind,
-            Invalid::new(&*unknown.field, format!("unknown parameter; {advice}")),
-        ))
+        let kind = if is_beyond_range { ProblemType::NoIndex } else { ProblemType::BadParameter };
+        Some(Problem::invalid(kind, Invalid::new(&*unknown.field, format!("unknown parameter; {advice}"))))
     }
 
     /// The filter with the `FIELD=VALUE` parameters as conditions, because the nodes test only a filter's text. An index
     /// gives a parameter its type.
-    fn joined_filter(&self) -> Result<String, FullProblem> {
+    fn joined_filter(&self) -> Result<String, Problem> {
         let mut terms = Vec::new();
         if !self.filter.trim().is_empty() {
             // A filter with unbalanced parentheses could otherwise escape the parameters.
@@ -346,8 +343,8 @@ fn meant_by(parameter: &str, collection: &str) -> Option<String> {
     }
 }
 
-fn is_bad_parameter(problem: &FullProblem) -> bool {
-    ProblemKind::of(problem) == Some(ProblemType::BadParameter.into())
+fn is_bad_parameter(problem: &Problem) -> bool {
+    ProblemType::of(problem) == Some(ProblemType::BadParameter)
 }
 
 /// Whether `AND` joins all conditions of the filter, and an index could serve each of them.

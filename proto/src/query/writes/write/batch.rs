@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use super::status::{Item, Refused};
 use super::{Change, Write, check_item, check_ttls, precondition, raw_bytes, shard_of, ttl};
+use crate::error::Problem;
 use crate::http_api::{
     AddRequest, BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object,
 };
 use crate::idempotency::{CLAIM, Key, only_delete};
-use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, OpStatus};
 use crate::{ClusterMap, ShardId, add, update};
 
@@ -51,7 +51,7 @@ impl BatchOp {
         info: &CollectionInfo,
         position: usize,
         key: Option<&Key>,
-    ) -> Result<wire::Unit, FullProblem> {
+    ) -> Result<wire::Unit, Problem> {
         let (kind, id, sort) = self.outline();
         check_item(info, id, sort)?;
         let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
@@ -82,7 +82,7 @@ impl BatchOp {
             Self::Delete(Object(delete)) => (Change::Delete, None, delete.if_match, false, None),
         };
         let mut write = Write::new(id, sort, change)
-            .map_err(|problem| member.into_iter().fold(problem, FullProblem::within))?;
+            .map_err(|problem| member.into_iter().fold(problem, Problem::within))?;
         write.precondition = precondition(if_match.as_deref(), if_absent)?;
         write.ttl_ms = ttl(ttl_text.as_deref())?;
         let idempotency = key.map(|key| {
@@ -179,7 +179,7 @@ impl<'a> Batch<'a> {
         &mut self,
         map: &ClusterMap,
         positions: Vec<usize>,
-        replies: Result<Vec<wire::UnitReply>, FullProblem>,
+        replies: Result<Vec<wire::UnitReply>, Problem>,
     ) {
         let mut replies = replies.map(Vec::into_iter);
         for position in positions {

@@ -5,11 +5,10 @@ use bytes::Bytes;
 use super::{Write, check_key};
 use crate::ClusterMap;
 use crate::document::{Inspected, KeyField, flags, inspect};
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::format::Feature;
 use crate::idempotency::{CLAIM, Key};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
-use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, OpStatus, op::Action};
 
 /// The ids that are tried for one in a given shard.
@@ -36,7 +35,7 @@ impl<'a> Create<'a> {
         document: &'a Bytes,
         own_id: Option<&str>,
         generate: impl FnOnce() -> String,
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         let inspected = inspect(document)?;
         let sort = match (info.sort_key, &inspected.sort) {
             (false, _) => None,
@@ -50,7 +49,7 @@ impl<'a> Create<'a> {
             (KeyField::Absent, None) => generate(),
             (KeyField::Other(found), _) => {
                 let detail = format!("field \"id\" must be a string or an integer, not {found}");
-                return Err(FullProblem::new(ProblemType::BadId, detail).at("id"));
+                return Err(Problem::new(ProblemType::BadId, detail).at("id"));
             }
         };
         check_key(&id, "id", ID_BYTES_MAX)?;
@@ -70,7 +69,7 @@ impl<'a> Create<'a> {
         &self,
         ttl_ms: Option<u64>,
         key: Option<&Key>,
-    ) -> Result<(wire::Unit, Option<wire::Idempotency>), FullProblem> {
+    ) -> Result<(wire::Unit, Option<wire::Idempotency>), Problem> {
         let Self { info, document, inspected, id, sort, .. } = self;
         sort.as_ref().map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
         let put =
@@ -128,18 +127,18 @@ pub fn must_claim(reply: &wire::OpReply) -> bool {
 ///
 /// # Errors
 /// 500 if the note is no id.
-pub fn resume(unit: &mut wire::Unit, note: Bytes) -> Result<String, FullProblem> {
+pub fn resume(unit: &mut wire::Unit, note: Bytes) -> Result<String, Problem> {
     let invalid =
-        |_| FullProblem::new(ProblemType::Internal, "the id stored with this Idempotency-Key is invalid");
+        |_| Problem::new(ProblemType::Internal, "the id stored with this Idempotency-Key is invalid");
     let id = String::from_utf8(note.into()).map_err(invalid)?;
     unit.ops.iter_mut().for_each(|op| op.id.clone_from(&id));
     Ok(id)
 }
 
-fn needs_both(info: &CollectionInfo) -> FullProblem {
+fn needs_both(info: &CollectionInfo) -> Problem {
     let detail = format!(
         "collection {:?} is sorted: POST needs \"id\" and \"sort\" (strings or integers) in the body, or PUT /v1/{}/{{id}}/{{sort}}",
         info.name, info.name
     );
-    FullProblem::new(ProblemType::BadRequest, detail).at("sort")
+    Problem::new(ProblemType::BadRequest, detail).at("sort")
 }

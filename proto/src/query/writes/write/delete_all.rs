@@ -2,10 +2,9 @@
 
 use super::shard_of;
 use super::status::{Named, Refused};
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::{DeleteAllRequest, Deletion};
 use crate::idempotency::{Key, position_of};
-use crate::problem::FullProblem;
 use crate::wire::{self, CollectionInfo, op::Action};
 use crate::{ClusterMap, ShardId};
 
@@ -29,7 +28,7 @@ pub fn unit(
     scope: Scope<'_>,
     id: &str,
     key: Option<&Key>,
-) -> Result<(ShardId, wire::Unit), FullProblem> {
+) -> Result<(ShardId, wire::Unit), Problem> {
     unit_with(map, scope, id, key, DeleteAllRequest::default())
 }
 
@@ -43,7 +42,7 @@ pub fn unit_with(
     id: &str,
     key: Option<&Key>,
     DeleteAllRequest { erase }: DeleteAllRequest,
-) -> Result<(ShardId, wire::Unit), FullProblem> {
+) -> Result<(ShardId, wire::Unit), Problem> {
     let mut all = wire::DeleteAll { include_new: matches!(scope, Scope::All), erase, ..Default::default() };
     let (collection, name) = match scope {
         Scope::Collection(info) if info.require_preconditions => return Err(protected(&info.name, id)),
@@ -82,9 +81,9 @@ pub fn conclude(map: &ClusterMap, id: &str, reply: &wire::OpReply) -> Result<Del
     Ok(Deletion { deleted: reply.deleted.into(), done: !reply.more })
 }
 
-pub(super) fn protected(collection: &str, id: &str) -> FullProblem {
+pub(super) fn protected(collection: &str, id: &str) -> Problem {
     let detail = format!(
         "writes to collection {collection:?} need a precondition; delete the documents of {id:?} there one by one, with If-Match"
     );
-    FullProblem::new(ProblemType::PreconditionRequired, detail)
+    Problem::new(ProblemType::PreconditionRequired, detail)
 }

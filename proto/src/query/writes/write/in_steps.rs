@@ -5,10 +5,10 @@
 use super::Write;
 use super::status::{Named, Refused};
 use crate::ClusterMap;
+use crate::error::{Problem, ProblemType};
 use crate::format::Feature;
 use crate::http_api::{DeleteInStepsRequest, StepwiseDeletion};
 use crate::idempotency::Key;
-use crate::problem::{FullProblem, ProblemKind};
 use crate::wire::{self, CollectionInfo, OpStatus};
 
 /// The unit that makes one step of the deletion `write`.
@@ -21,11 +21,11 @@ pub fn unit(
     mut write: Write,
     key: Option<&Key>,
     request: DeleteInStepsRequest,
-) -> Result<wire::Unit, FullProblem> {
+) -> Result<wire::Unit, Problem> {
     if !map.has(Feature::DeletionInSteps) {
         let format = Feature::DeletionInSteps.format();
         let detail = format!("deleting in steps needs data format {format}; run `borough cluster upgrade`");
-        return Err(FullProblem::new(ProblemKind::OUTDATED_NODE, detail));
+        return Err(Problem::new(ProblemType::OutdatedNode, detail));
     }
     write.options.in_steps = Some(wire::InSteps { check: !request.skip_check, obstacles: Vec::new() });
     write.into_unit(info, key)

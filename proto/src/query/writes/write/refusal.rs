@@ -1,12 +1,11 @@
 //! The problem of a write that an index, a reference, a rule, a counter or a lock has refused.
 
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::FieldType;
 use crate::limits::{
     ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DEPTH_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX,
     NUMBER_DIGITS_MAX,
 };
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::path;
 use crate::wire::{self, OpStatus, op_reply::ReferenceRefusal};
 use crate::{ClusterMap, CollectionId};
@@ -17,7 +16,7 @@ pub(super) const TARGETS_CANNOT_EXPIRE: &str =
 pub(super) const DELETE_IN_STEPS: &str =
     "delete the document in steps, with :deleteInSteps or `borough delete --in-steps`";
 
-impl FullProblem {
+impl Problem {
     /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
     pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         let problem = Self::of_status(reply, map, added)?;
@@ -57,15 +56,12 @@ impl FullProblem {
     fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
         match reply.status() {
             OpStatus::Blocked => {
-                Some(Self::new(ProblemKind::CONTENDED, "the document stayed locked until the deadline"))
+                Some(Self::new(ProblemType::Contended, "the document stayed locked until the deadline"))
             }
             OpStatus::BadValue if !reply.rule.is_empty() => {
                 // Without the condition, which only administrators may read.
                 let detail = format!("the document that the write would store fails the rule {}", reply.rule);
-                Some(Self {
-                    rule: Some(reply.rule.clone()),
-                    ..Self::new(ProblemKind::RULE_VIOLATION, detail)
-                })
+                Some(Self { rule: Some(reply.rule.clone()), ..Self::new(ProblemType::RuleViolation, detail) })
             }
             OpStatus::BadValue
                 if let Some(hint) = reply.hint.as_deref()
@@ -81,7 +77,7 @@ impl FullProblem {
             }
             OpStatus::NotAnArray => {
                 let path = &added.get(reply.field as usize)?.path;
-                Some(Self::new(ProblemKind::NOT_AN_ARRAY, format!("{path:?} is not an array")).at(path))
+                Some(Self::new(ProblemType::NotAnArray, format!("{path:?} is not an array")).at(path))
             }
             OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
                 let path = &added.get(reply.field as usize)?.path;
@@ -99,7 +95,7 @@ impl FullProblem {
     }
 }
 
-fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> {
+fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<Problem> {
     let name_of = |id| map.collection_by_id(CollectionId(id)).map(|info| info.name.as_str());
     let known = map.index(reply.index);
     let source = known.and_then(|info| name_of(info.collection)).unwrap_or("its collection");
@@ -119,7 +115,7 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
             );
             let instead =
                 "the document must name a document in another collection that exists and has no TTL";
-            (FullProblem::new(ProblemKind::MISSING_REFERENCE, detail), field, instead)
+            (Problem::new(ProblemType::MissingReference, detail), field, instead)
         }
         ReferenceRefusal::StillReferenced => {
             let action = known.and_then(|info| info.reference).map(|reference| reference.on_delete());
@@ -133,7 +129,7 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
                  change or delete them first{shared}"
             );
             let instead = "documents in another collection still refer to a document that would be deleted";
-            (FullProblem::new(ProblemKind::STILL_REFERENCED, detail), None, instead)
+            (Problem::new(ProblemType::StillReferenced, detail), None, instead)
         }
         ReferenceRefusal::CascadeTooLarge => {
             let detail = format!(
@@ -141,11 +137,7 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
                  {CASCADE_BYTES_MAX} bytes; {DELETE_IN_STEPS}"
             );
             let instead = too_many.as_str();
-            (
-                FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DOCUMENTS_MAX),
-                None,
-                instead,
-            )
+            (Problem::new(ProblemType::CascadeTooLarge, detail).over(CASCADE_DOCUMENTS_MAX), None, instead)
         }
         ReferenceRefusal::CascadeTooDeep => {
             let detail = format!(
@@ -153,25 +145,21 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
                  neither be cut nor fit into one step"
             );
             let instead = "the cascade has too long a chain or cycle";
-            (FullProblem::new(ProblemKind::CASCADE_TOO_LARGE, detail).over(CASCADE_DEPTH_MAX), None, instead)
+            (Problem::new(ProblemType::CascadeTooLarge, detail).over(CASCADE_DEPTH_MAX), None, instead)
         }
         ReferenceRefusal::TargetTtl => {
             let detail = format!("{subject} is enforced, so documents in {target} cannot have a TTL");
-            (
-                FullProblem::new(ProblemType::BadParameter, detail),
-                Some("ttl".to_owned()),
-                TARGETS_CANNOT_EXPIRE,
-            )
+            (Problem::new(ProblemType::BadParameter, detail), Some("ttl".to_owned()), TARGETS_CANNOT_EXPIRE)
         }
         ReferenceRefusal::HiddenKeys => {
             let instead = "the reference cannot see the document's keys; its path needs [] exactly where the document \
                            has an array of objects, as in .lines[].product";
-            (FullProblem::new(ProblemKind::INDEX_VALUE, format!("{subject}: {instead}")), field, instead)
+            (Problem::new(ProblemType::IndexValue, format!("{subject}: {instead}")), field, instead)
         }
         ReferenceRefusal::TooManyKeys => {
             let detail = format!("{subject}: an array can have at most {ARRAY_ELEMENTS_MAX} distinct keys");
             let instead = "the array of a reference has too many distinct keys";
-            (FullProblem::new(ProblemKind::INDEX_VALUE, detail).over(ARRAY_ELEMENTS_MAX), field, instead)
+            (Problem::new(ProblemType::IndexValue, detail).over(ARRAY_ELEMENTS_MAX), field, instead)
         }
     };
     problem.field = field;
@@ -179,13 +167,13 @@ fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<FullProblem> 
 }
 
 /// Never mentions the value or its owner, which the caller may have no right to see.
-fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
+fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> Problem {
     let taken = reply.status() == OpStatus::Taken;
-    let kind = if taken { ProblemKind::UNIQUE_VIOLATION } else { ProblemKind::INDEX_VALUE };
+    let kind = if taken { ProblemType::UniqueViolation } else { ProblemType::IndexValue };
     let known =
         map.index(reply.index).and_then(|index| Some((index, index.fields.get(reply.field as usize)?)));
     let Some((index, field)) = known else {
-        return FullProblem::new(kind, "the document violates an index that is being created or was deleted");
+        return Problem::new(kind, "the document violates an index that is being created or was deleted");
     };
     let (size, limit) = match field.kind() {
         wire::FieldKind::Number => (format!(" of at most {NUMBER_DIGITS_MAX} digits"), NUMBER_DIGITS_MAX),
@@ -218,23 +206,23 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> FullProblem {
     };
     let doubt = index.doubt().or_else(through_array).filter(|_| !taken && index.defined_in > 0);
     let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
-    let mut problem = FullProblem::new(kind, format!("index {}: {rule}{doubt}", index.name));
+    let mut problem = Problem::new(kind, format!("index {}: {rule}{doubt}", index.name));
     problem.index = Some(index.name.clone());
     problem.field = Some(field.path.clone());
     problem.limit = (!taken).then_some(if field.array { index.elements_max() } else { limit } as u64);
     problem
 }
 
-fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> FullProblem {
+fn of_counter(reply: &wire::OpReply, field: &wire::AddField) -> Problem {
     let wire::AddField { path, amount, at_least, at_most } = field;
     let mut problem = if reply.status() == OpStatus::OutOfBounds {
         let below = at_least.iter().map(|bound| format!("below {bound}"));
         let sides: Vec<_> = below.chain(at_most.iter().map(|bound| format!("above {bound}"))).collect();
         let detail = format!("adding {amount} would leave {path:?} {}", sides.join(" or "));
-        FullProblem::new(ProblemKind::OUT_OF_BOUNDS, detail)
+        Problem::new(ProblemType::OutOfBounds, detail)
     } else {
         let detail = format!("{path:?} is not a number, or the sum has more than {NUMBER_DIGITS_MAX} digits");
-        FullProblem::new(ProblemKind::NOT_A_NUMBER, detail)
+        Problem::new(ProblemType::NotANumber, detail)
     };
     problem.field = Some(path.clone());
     problem

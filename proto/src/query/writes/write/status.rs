@@ -4,12 +4,11 @@ use bytes::Bytes;
 
 use super::delete_all::protected;
 use super::refusal::DELETE_IN_STEPS;
-use crate::error::{Outcome, ProblemType};
+use crate::error::{Outcome, Problem, ProblemType};
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX, TRANSACTION_CLAIMS_MAX,
     TRANSACTION_STORED_BYTES_MAX,
 };
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::wire::{AddField, OpReply, OpStatus};
 use crate::{ClusterMap, CollectionId};
@@ -23,13 +22,13 @@ pub const UNDONE_IN_PART: u32 = 2;
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Refused {
-    pub problem: FullProblem,
+    pub problem: Problem,
     /// The version of the document that failed the precondition, or 0.
     pub version: u64,
 }
 
-impl From<FullProblem> for Refused {
-    fn from(problem: FullProblem) -> Self {
+impl From<Problem> for Refused {
+    fn from(problem: Problem) -> Self {
         Self { problem, version: 0 }
     }
 }
@@ -60,16 +59,16 @@ impl<'a> Named<'a> {
     }
 
     /// 404 for this document.
-    pub fn not_found(&self) -> FullProblem {
-        FullProblem::new(ProblemType::DocumentNotFound, format!("there is no document {}", self.name()))
+    pub fn not_found(&self) -> Problem {
+        Problem::new(ProblemType::DocumentNotFound, format!("there is no document {}", self.name()))
     }
 
-    fn over_quota(kind: ProblemKind, what: &str, option: &str, limit: u64) -> FullProblem {
+    fn over_quota(kind: ProblemType, what: &str, option: &str, limit: u64) -> Problem {
         let detail = format!(
             "the write would take {what} past its quota of {limit} bytes ({option}); \
              delete documents or raise the quota"
         );
-        let mut problem = FullProblem::new(kind, detail);
+        let mut problem = Problem::new(kind, detail);
         problem.limit = Some(limit);
         problem
     }
@@ -81,11 +80,11 @@ impl<'a> Named<'a> {
     pub fn status(&self, reply: &OpReply, map: &ClusterMap) -> Result<u16, Refused> {
         use ProblemType as Kind;
         let conflict = |kind: Kind, detail: String| {
-            Err(Refused { problem: FullProblem::new(kind, detail), version: reply.version })
+            Err(Refused { problem: Problem::new(kind, detail), version: reply.version })
         };
         let unknown = || {
             let detail = "a node returned an unknown status; it may run a newer version";
-            let mut problem = FullProblem::new(Kind::Internal, detail);
+            let mut problem = Problem::new(Kind::Internal, detail);
             problem.outcome = Outcome::Unknown;
             problem
         };
@@ -100,13 +99,13 @@ impl<'a> Named<'a> {
             }
             OpStatus::ConditionFailed => {
                 let detail = format!("the condition is false for {}", self.name());
-                let problem = FullProblem::new(Kind::PreconditionFailed, detail).at("if");
+                let problem = Problem::new(Kind::PreconditionFailed, detail).at("if");
                 return Err(Refused { problem, version: reply.version });
             }
             OpStatus::ReturnsTooMuch => {
                 let detail =
                     format!("the returned documents would have more than {RETURNED_BYTES_MAX} bytes");
-                FullProblem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
+                Problem::new(Kind::TooLarge, detail).at("return").over(RETURNED_BYTES_MAX)
             }
             OpStatus::TooMuchWork if reply.over_budget => {
                 let detail = |first: &str| {
@@ -120,12 +119,12 @@ impl<'a> Named<'a> {
                     Some(info) => {
                         let first =
                             format!("it cascades through {}, so {DELETE_IN_STEPS}, ", info.label(map.wire()));
-                        FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail(&first)).naming(
+                        Problem::new(ProblemType::WriteTooCostly, detail(&first)).naming(
                             &[info.collection_name(map.wire())],
                             detail(&format!("{DELETE_IN_STEPS}, ")),
                         )
                     }
-                    None => FullProblem::new(ProblemKind::WRITE_TOO_COSTLY, detail("")),
+                    None => Problem::new(ProblemType::WriteTooCostly, detail("")),
                 }
             }
             OpStatus::TooMuchWork => {
@@ -134,7 +133,7 @@ impl<'a> Named<'a> {
                      {TRANSACTION_STORED_BYTES_MAX} bytes of documents and index rows in one shard, and \
                      {TRANSACTION_CLAIMS_MAX} values of unique and global indexes; split it"
                 );
-                FullProblem::new(Kind::TooLarge, detail).at("ops")
+                Problem::new(Kind::TooLarge, detail).at("ops")
             }
             OpStatus::Protected => protected(
                 map.collection_by_id(CollectionId(reply.index)).map_or("", |info| &info.name),
@@ -160,39 +159,33 @@ impl<'a> Named<'a> {
                     }
                     _ => "the Idempotency-Key was already used for a different request",
                 };
-                FullProblem::new(Kind::IdempotencyKeyReused, detail).at("idempotency-key")
+                Problem::new(Kind::IdempotencyKeyReused, detail).at("idempotency-key")
             }
             OpStatus::TooLarge => {
                 let detail = format!(
                     "{} would have more than {DOCUMENT_BYTES_MAX} bytes after the merge",
                     self.name()
                 );
-                FullProblem::new(Kind::TooLarge, detail).over(DOCUMENT_BYTES_MAX)
+                Problem::new(Kind::TooLarge, detail).over(DOCUMENT_BYTES_MAX)
             }
             // A patch is known to be an object, and in sorted collections `id` is the caller's own data.
             OpStatus::InvalidMerge if self.sort.is_none() => {
-                FullProblem::new(Kind::BadId, format!("the patch would change the id of {}", self.name()))
+                Problem::new(Kind::BadId, format!("the patch would change the id of {}", self.name()))
                     .at("id")
             }
-            OpStatus::InvalidMerge => FullProblem::new(
-                Kind::InvalidMerge,
-                format!("the patch of {} cannot be applied", self.name()),
-            ),
+            OpStatus::InvalidMerge => {
+                Problem::new(Kind::InvalidMerge, format!("the patch of {} cannot be applied", self.name()))
+            }
             OpStatus::CollectionFull => {
                 let what = format!("collection {}", self.collection);
-                Self::over_quota(ProblemKind::COLLECTION_QUOTA_EXCEEDED, &what, "maxBytes", reply.limit)
+                Self::over_quota(ProblemType::CollectionQuotaExceeded, &what, "maxBytes", reply.limit)
             }
             OpStatus::PartitionFull => {
                 let what = format!("partition {}/{}", self.collection, self.id);
-                Self::over_quota(
-                    ProblemKind::PARTITION_QUOTA_EXCEEDED,
-                    &what,
-                    "maxPartitionBytes",
-                    reply.limit,
-                )
+                Self::over_quota(ProblemType::PartitionQuotaExceeded, &what, "maxPartitionBytes", reply.limit)
             }
             OpStatus::Aborted => {
-                FullProblem::new(Kind::PreconditionFailed, "another operation of the transaction failed")
+                Problem::new(Kind::PreconditionFailed, "another operation of the transaction failed")
             }
             OpStatus::Blocked
             | OpStatus::Taken
@@ -201,7 +194,7 @@ impl<'a> Named<'a> {
             | OpStatus::NotAnArray
             | OpStatus::NoSuchPlace
             | OpStatus::NotANumber => {
-                return Err(FullProblem::of_reply(reply, map, self.added).unwrap_or_else(unknown).into());
+                return Err(Problem::of_reply(reply, map, self.added).unwrap_or_else(unknown).into());
             }
             OpStatus::Unspecified => unknown(),
         };

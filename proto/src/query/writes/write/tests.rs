@@ -15,7 +15,7 @@ fn map() -> ClusterMap {
         .unwrap()
 }
 
-fn transaction(ops: &str, partition: Option<&str>, key: Option<&Key>) -> Result<Transaction, FullProblem> {
+fn transaction(ops: &str, partition: Option<&str>, key: Option<&Key>) -> Result<Transaction, Problem> {
     let mut parsed: Vec<_> = serde_json::from_str(ops).unwrap();
     resolve_ids(&mut parsed, partition)?;
     Transaction::new(&map(), parsed, partition, key.map(|key| (key, ops.as_bytes())))

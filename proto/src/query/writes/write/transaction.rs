@@ -3,11 +3,10 @@
 use super::status::{Item, Named, Refused};
 use super::{Change, Write, check_key, check_sort, check_ttls, collection, precondition, raw_bytes, ttl};
 use crate::document::present;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::{AddRequest, TransactionOp};
 use crate::idempotency::{CLAIM, Key, only_delete, position_of};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
-use crate::problem::FullProblem;
 use crate::query::path::Lookup;
 use crate::wire::{self, OpStatus};
 use crate::work::Work;
@@ -17,8 +16,8 @@ use crate::{ClusterMap, add, format, update};
 ///
 /// # Errors
 /// 400 naming the operation.
-pub fn resolve_ids(ops: &mut [TransactionOp], partition: Option<&str>) -> Result<(), FullProblem> {
-    let malformed = |detail| Err(FullProblem::new(ProblemType::MalformedJson, detail).at("id"));
+pub fn resolve_ids(ops: &mut [TransactionOp], partition: Option<&str>) -> Result<(), Problem> {
+    let malformed = |detail| Err(Problem::new(ProblemType::MalformedJson, detail).at("id"));
     for (position, op) in ops.iter_mut().enumerate() {
         let checked = match (partition, &op.id) {
             (Some(id), None) => {
@@ -35,7 +34,7 @@ pub fn resolve_ids(ops: &mut [TransactionOp], partition: Option<&str>) -> Result
         && let Some((position, earlier)) = TransactionOp::repeated(ops)
     {
         let detail = format!("ops[{earlier}] names the same document; the limit is 1 operation per document");
-        return Err(FullProblem::new(ProblemType::BadRequest, detail).over(1).within_op(position));
+        return Err(Problem::new(ProblemType::BadRequest, detail).over(1).within_op(position));
     }
     Ok(())
 }
@@ -60,7 +59,7 @@ impl Transaction {
         ops: Vec<TransactionOp>,
         partition: Option<&str>,
         key: Option<(&Key, &[u8])>,
-    ) -> Result<Self, FullProblem> {
+    ) -> Result<Self, Problem> {
         let (mut sent, mut unit) = (Vec::with_capacity(ops.len()), wire::Unit::default());
         for (position, op) in ops.into_iter().enumerate() {
             let collection = op.collection.clone();
@@ -105,9 +104,7 @@ impl Transaction {
                     let action = item.action;
                     let mut problem = match reply.status() {
                         // A document that is missing fails the transaction as a precondition does.
-                        OpStatus::NotFound => {
-                            FullProblem::new(ProblemType::PreconditionFailed, &problem.detail)
-                        }
+                        OpStatus::NotFound => Problem::new(ProblemType::PreconditionFailed, &problem.detail),
                         OpStatus::InvalidMerge => problem.within(&format!("ops[{position}].{action}")),
                         _ => problem,
                     };
@@ -128,11 +125,11 @@ impl Transaction {
     }
 }
 
-fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
+fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, Problem> {
     let info = collection(map, &op.collection)?;
     check_sort(info, op.sort.as_deref())?;
     op.sort.as_ref().map_or(Ok(()), |sort| check_key(sort, "sort", SORT_BYTES_MAX))?;
-    let bad = |detail: &str| FullProblem::new(ProblemType::BadRequest, detail);
+    let bad = |detail: &str| Problem::new(ProblemType::BadRequest, detail);
     let (precondition, ttl_ms) =
         (precondition(op.if_match.as_deref(), op.if_absent)?, ttl(op.ttl.as_deref())?);
     let counts = op.add.is_some() || !op.at_least.is_empty() || !op.at_most.is_empty();
@@ -166,7 +163,7 @@ fn plan(map: &ClusterMap, op: TransactionOp) -> Result<wire::Op, FullProblem> {
         return Err(bad("only \"put\", \"patch\", \"add\" and \"update\" take a \"ttl\"").at("ttl"));
     }
     let mut write = Write::new(op.id.unwrap_or_default(), op.sort, change)
-        .map_err(|problem| member.into_iter().fold(problem, FullProblem::within))?;
+        .map_err(|problem| member.into_iter().fold(problem, Problem::within))?;
     if let Some(condition) = op.condition
         && write.options.condition.replace(condition).is_some()
     {

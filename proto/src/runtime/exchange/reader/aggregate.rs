@@ -6,12 +6,11 @@ use super::pace::{Pace, too_slow};
 use super::query::too_old;
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::ShardId;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::exchange::memory::Limit;
 use crate::format::Feature;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::query::aggregate::{AggregatePlan, Groups};
 use crate::wire;
@@ -27,7 +26,7 @@ impl<C: ReadContext> Reader<'_, C> {
     pub async fn aggregate(
         &mut self,
         plan: &AggregatePlan,
-    ) -> Result<Result<AggregateReply, FullProblem>, ForwardError> {
+    ) -> Result<Result<AggregateReply, Problem>, ForwardError> {
         let (mut groups, mut reserved) = (Groups::new(plan.request.clone()), 0);
         if groups.has_elements() {
             self.check_nodes(Feature::ElementGroups.format())?;
@@ -45,9 +44,9 @@ impl<C: ReadContext> Reader<'_, C> {
                 let part = *reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
                 if let Some(detail) = part.refusal {
                     return Ok(Err(if part.is_mistyped {
-                        FullProblem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))
+                        Problem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))
                     } else {
-                        FullProblem::new(ProblemKind::QUERY_TOO_COSTLY, detail)
+                        Problem::new(ProblemType::QueryTooCostly, detail)
                     }));
                 }
                 groups.note(part.widest);
@@ -75,7 +74,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let wire::AggregateGroups { mut groups, widest, .. } = groups.take();
         for invalid in plan.numbers_as_text(&groups) {
             if plan.selection.is_strict {
-                return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, invalid)));
+                return Ok(Err(Problem::invalid(ProblemType::BadParameter, invalid)));
             }
             warnings.push(invalid.detail);
         }
@@ -113,10 +112,10 @@ fn json_bytes(item: &AggregateItem) -> usize {
     members.chain(item.skipped.keys().map(String::len)).sum()
 }
 
-fn too_large(limit: usize, what: &str, widest: Option<wire::DocumentCount>) -> FullProblem {
+fn too_large(limit: usize, what: &str, widest: Option<wire::DocumentCount>) -> Problem {
     let cause = widest.map(|most| format!(", and {} alone is in {} groups", most.document, most.count));
     let cause = cause.unwrap_or_default();
     let detail =
         format!("gives more than {limit} {what}{cause}; narrow the filter, or group by fewer fields");
-    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("groupBy", detail).limit(limit))
+    Problem::invalid(ProblemType::QueryTooCostly, Invalid::new("groupBy", detail).limit(limit))
 }

@@ -22,13 +22,13 @@ use tokio::time::Instant;
 use super::scope::Keys;
 use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
 use crate::document::put_presented;
+use crate::error::{Problem, ProblemType};
 use crate::exchange::costly;
 use crate::exchange::memory::{self, Limit};
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, EXPAND_BYTES_MAX, EXPAND_TARGETS_MAX, PAGE_BYTES_MAX,
     QUERY_BYTES_MAX,
 };
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::expansion::{Expansion, Named};
 use crate::query::row::Source;
 use crate::query::{Invalid, Projection};
@@ -65,18 +65,18 @@ impl<'a> Referrer<'a> {
         self.document.map(|document| Source::from(document).label()).unwrap_or_default()
     }
 
-    fn too_costly(self, limit: usize, unit: &str) -> FullProblem {
+    fn too_costly(self, limit: usize, unit: &str) -> Problem {
         let detail = format!(
             "{} takes the request past {limit} {unit}; expand fewer documents, references or fields",
             self.label()
         );
-        FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("expand", detail).limit(limit))
+        Problem::invalid(ProblemType::QueryTooCostly, Invalid::new("expand", detail).limit(limit))
     }
 }
 
 /// The JSON of an item's `expanded` if it has one, or why this item alone is refused.
 #[doc(hidden)]
-pub type Expanded = Result<Option<Bytes>, FullProblem>;
+pub type Expanded = Result<Option<Bytes>, Problem>;
 
 /// A document to read, and what to show of it.
 struct Target<'a> {
@@ -161,7 +161,7 @@ struct Prefix {
 
 /// A limit that the items of a response have reached.
 struct Excess {
-    problem: FullProblem,
+    problem: Problem,
     /// The position of the item that takes more than half of the limit, if one does. `problem` names it.
     culprit: Option<usize>,
     /// The position of the first item that does not fit.
@@ -189,7 +189,7 @@ impl<C: ReadContext> Reader<'_, C> {
     pub async fn expand(
         &mut self,
         referrers: &[Referrer<'_>],
-    ) -> Result<Result<Vec<Expanded>, FullProblem>, ForwardError> {
+    ) -> Result<Result<Vec<Expanded>, Problem>, ForwardError> {
         let mut referrers = referrers.to_vec();
         let is_batch = referrers.len() > 1;
         let mut refused = BTreeMap::new();
@@ -225,7 +225,7 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selected: &mut Selected,
         expansion: &Expansion,
-    ) -> Result<Result<Vec<Option<Bytes>>, FullProblem>, ForwardError> {
+    ) -> Result<Result<Vec<Option<Bytes>>, Problem>, ForwardError> {
         let Selected { found, tokens, .. } = selected;
         let mut referrers = Vec::with_capacity(found.documents.len());
         for document in &found.documents {
@@ -248,7 +248,7 @@ impl<C: ReadContext> Reader<'_, C> {
                     (None, _) => {
                         let detail = "the page is full, and cannot end between long values that start alike; order by a \
                                       shorter field, or expand fewer references or fields";
-                        FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, Invalid::new("expand", detail))
+                        Problem::invalid(ProblemType::QueryTooCostly, Invalid::new("expand", detail))
                     }
                 }));
             };
@@ -369,7 +369,7 @@ impl<C: ReadContext> Reader<'_, C> {
         members: &[Member<'_>],
         targets: &mut Targets<'_>,
         bytes_max: usize,
-    ) -> Result<Result<usize, FullProblem>, ForwardError> {
+    ) -> Result<Result<usize, Problem>, ForwardError> {
         let mut bytes = if referrer.is_expanded() { "{}".len() } else { 0 };
         for member in members {
             bytes += member.name.len() + r#","":[]"#.len();
@@ -462,8 +462,8 @@ impl<C: ReadContext> Reader<'_, C> {
 }
 
 /// Unlike a rate limit, such a refusal does not pass with time.
-fn is_too_costly(problem: &FullProblem) -> bool {
-    ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY)
+fn is_too_costly(problem: &Problem) -> bool {
+    ProblemType::of(problem) == Some(ProblemType::QueryTooCostly)
 }
 
 /// An item whose keys may be looked for on another thread.

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::error::{Problem, ProblemType};
 use crate::exchange::ForwardError;
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::query::search::Selection;
 
@@ -46,7 +46,7 @@ impl Pace {
     }
 
     /// The problem, if a round failed only because available shards were still reading. Otherwise `error`.
-    pub fn explain(&self, error: ForwardError, selection: &Selection) -> Result<FullProblem, ForwardError> {
+    pub fn explain(&self, error: ForwardError, selection: &Selection) -> Result<Problem, ForwardError> {
         if self.was_available && error.is_plain_timeout() && Instant::now() >= self.deadline {
             return Ok(too_slow(selection));
         }
@@ -64,9 +64,9 @@ impl Pace {
     }
 }
 
-pub(super) fn too_slow(selection: &Selection) -> FullProblem {
+pub(super) fn too_slow(selection: &Selection) -> Problem {
     let excess = "reads many rows and needs more time than its deadline (Borough-Timeout-Ms) allows";
-    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, with_advice(selection, excess))
+    Problem::invalid(ProblemType::QueryTooCostly, with_advice(selection, excess))
 }
 
 /// Adds the index to create, if one would help.
@@ -118,7 +118,7 @@ mod tests {
         scan: fn() -> Act,
         probe: fn() -> Act,
         allowed: Duration,
-    ) -> [Result<Option<FullProblem>, ForwardError>; 2] {
+    ) -> [Result<Option<Problem>, ForwardError>; 2] {
         let cluster = Cluster::start(1, move |_, request| match request.op {
             Some(wire::data_request::Op::Read(_)) => probe(),
             _ => scan(),
@@ -157,7 +157,7 @@ mod tests {
             }
         };
         for problem in tokio::time::timeout(Duration::from_secs(60), costly).await.unwrap() {
-            assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::QUERY_TOO_COSTLY));
+            assert_eq!(ProblemType::of(&problem), Some(ProblemType::QueryTooCostly));
             assert!(problem.detail.contains("reads many rows"), "{}", problem.detail);
             assert!(problem.detail.contains("needs an index on (n)"), "{}", problem.detail);
         }
@@ -175,7 +175,7 @@ mod tests {
         };
         for ending in Box::pin(endings(more, available, Duration::from_secs(4))).await {
             let problem = ending.unwrap().unwrap();
-            assert_eq!(ProblemKind::of(&problem), Some(ProblemKind::QUERY_TOO_COSTLY));
+            assert_eq!(ProblemType::of(&problem), Some(ProblemType::QueryTooCostly));
             assert!(problem.detail.contains("needs an index on (n)"), "{}", problem.detail);
         }
         for ending in Box::pin(endings(|| Act::Silence, || Act::Silence, Duration::from_millis(100))).await {

@@ -16,10 +16,10 @@ use tokio::time::Instant;
 use super::pace::Pace;
 use super::query::{scan_of, too_old};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
+use crate::error::{Problem, ProblemType};
 use crate::format::{self, Feature};
 use crate::http_api::{CountReply, QueryPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::query::plan::Plan;
 use crate::query::search::{Selection, UrlPlan};
@@ -217,7 +217,7 @@ impl<C: ReadContext> Reader<'_, C> {
         mut plan: UrlPlan,
         page_size: u32,
         is_first: bool,
-    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+    ) -> Result<Result<Selected, Problem>, ForwardError> {
         let found = match &mut plan {
             UrlPlan::Range(plan) if plan.is_empty() => Found::default(),
             UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await?,
@@ -266,7 +266,7 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         collection: u32,
         plan: Option<&UrlPlan>,
-    ) -> Result<Result<CountReply, FullProblem>, ForwardError> {
+    ) -> Result<Result<CountReply, Problem>, ForwardError> {
         let count = match plan {
             None => self.count(collection, None).await,
             Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
@@ -320,10 +320,7 @@ impl<C: ReadContext> Reader<'_, C> {
     ///
     /// # Errors
     /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
-    pub async fn select(
-        &mut self,
-        selection: &Selection,
-    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+    pub async fn select(&mut self, selection: &Selection) -> Result<Result<Selected, Problem>, ForwardError> {
         if let Some(problem) = self.refuse_own_ids(selection).await? {
             return Ok(Err(problem));
         }
@@ -333,8 +330,7 @@ impl<C: ReadContext> Reader<'_, C> {
             return Box::pin(self.select_as_planned(sorted)).await;
         }
         let mut result = self.select_as_planned(selection).await?;
-        let is_too_costly =
-            |problem: &FullProblem| ProblemKind::of(problem) == Some(ProblemKind::QUERY_TOO_COSTLY);
+        let is_too_costly = |problem: &Problem| ProblemType::of(problem) == Some(ProblemType::QueryTooCostly);
         if let Some(sorted) = selection.sorted_instead.as_deref()
             && result.as_ref().is_err_and(is_too_costly)
         {
@@ -346,7 +342,7 @@ impl<C: ReadContext> Reader<'_, C> {
     async fn select_as_planned(
         &mut self,
         selection: &Selection,
-    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+    ) -> Result<Result<Selected, Problem>, ForwardError> {
         if let Some(sort) = &selection.sort {
             let mut sorted = Box::pin(self.sorted(selection, sort)).await?;
             if let Ok(selected) = &mut sorted {
@@ -605,7 +601,7 @@ impl<C: ReadContext> Reader<'_, C> {
 }
 
 /// Reports `problem` from a read that can fail only with a [`ForwardError`].
-fn invalid(problem: &FullProblem) -> ForwardError {
+fn invalid(problem: &Problem) -> ForwardError {
     failure(ShardId(0), Why::Invalid, &problem.detail)
 }
 
@@ -621,17 +617,14 @@ fn share(total: u32, some: usize, all: usize) -> u32 {
     total.min(mean.saturating_add(mean.saturating_mul(4).isqrt() + 1))
 }
 
-pub(super) fn too_much_skip() -> FullProblem {
+pub(super) fn too_much_skip() -> Problem {
     too_much("skip", "use pageToken, or a filter that an index narrows further")
 }
 
-fn too_much(member: &str, advice: &str) -> FullProblem {
+fn too_much(member: &str, advice: &str) -> Problem {
     let detail = format!(
         "needs more than the {QUERY_ROWS_MAX} rows or {} MiB of documents that a query may read; {advice}",
         QUERY_BYTES_MAX >> 20
     );
-    FullProblem::invalid(
-        ProblemKind::QUERY_TOO_COSTLY,
-        Invalid::new(member, detail).limit(QUERY_ROWS_MAX as usize),
-    )
+    Problem::invalid(ProblemType::QueryTooCostly, Invalid::new(member, detail).limit(QUERY_ROWS_MAX as usize))
 }

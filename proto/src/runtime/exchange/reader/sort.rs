@@ -7,8 +7,8 @@ use tokio::time::Instant;
 use super::pace::{Pace, too_slow, with_advice};
 use super::select::too_much_skip;
 use super::{ForwardError, ReadContext, Reader, Selected};
+use crate::error::{Problem, ProblemType};
 use crate::limits::{PAGE_BYTES_MAX, PAGE_SIZE_MAX, SORT_BYTES_READ_MAX, SORT_RANK_BYTES_MAX, SORT_ROWS_MAX};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::Invalid;
 use crate::query::row::Source;
 use crate::query::search::{Best, Selection, rounded_up};
@@ -20,7 +20,7 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
         sort: &wire::Sort,
-    ) -> Result<Result<Selected, FullProblem>, ForwardError> {
+    ) -> Result<Result<Selected, Problem>, ForwardError> {
         let mut selected = Selected { plan: selection.explain(), ..Selected::default() };
         let (mut after, mut skip, mut is_first) = (selection.after.clone(), selection.skip, true);
         let mut pace = Pace::new(Instant::now(), self.deadline);
@@ -77,7 +77,7 @@ impl<C: ReadContext> Reader<'_, C> {
         ranks_only: bool,
         pace: &mut Pace,
         selected: &mut Selected,
-    ) -> Result<Result<Best, FullProblem>, ForwardError> {
+    ) -> Result<Result<Best, Problem>, ForwardError> {
         let (mut best, mut count, mut checks) = (Best::new(sort.limit, PAGE_BYTES_MAX), 0, Vec::new());
         for stage in selection.stages(&sort) {
             if !stage.may_precede(best.cut.as_deref()) {
@@ -123,23 +123,20 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
-fn too_many_rows(selection: &Selection) -> FullProblem {
+fn too_many_rows(selection: &Selection) -> Problem {
     let excess = format!(
         "needs more than the {SORT_ROWS_MAX} rows or {} MiB of documents that a query may sort",
         SORT_BYTES_READ_MAX >> 20
     );
     let invalid = with_advice(selection, &excess).limit(SORT_ROWS_MAX as usize);
-    FullProblem::invalid(ProblemKind::QUERY_TOO_COSTLY, invalid)
+    Problem::invalid(ProblemType::QueryTooCostly, invalid)
 }
 
 /// The refusal of a page that would end between two long values that start alike. `document` has one of them.
-fn too_long(document: Option<&wire::Document>) -> FullProblem {
+fn too_long(document: Option<&wire::Document>) -> Problem {
     let example = document.map(|one| format!(", as in {}", Source::from(one).label())).unwrap_or_default();
     let detail = format!(
         "the page ends between values whose first {SORT_RANK_BYTES_MAX} bytes are equal{example}; order by a shorter field"
     );
-    FullProblem::invalid(
-        ProblemKind::QUERY_TOO_COSTLY,
-        Invalid::new("orderBy", detail).limit(SORT_RANK_BYTES_MAX),
-    )
+    Problem::invalid(ProblemType::QueryTooCostly, Invalid::new("orderBy", detail).limit(SORT_RANK_BYTES_MAX))
 }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use borough_proto::ClusterMap;
 use borough_proto::error::ProblemType;
 use borough_proto::positions::HashRange;
-use borough_proto::problem::ProblemKind;
 use borough_proto::wire::{ChangeFilter, Images};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -165,7 +164,7 @@ impl Watcher {
                 let detail = format!(
                     "these images are not recorded; run `borough collection changes {name} {wanted}`"
                 );
-                Err(Refusal::new(ProblemKind::CHANGES_NOT_RECORDED, detail).field("images"))
+                Err(Refusal::new(ProblemType::ChangesNotRecorded, detail).field("images"))
             }
             _ => Ok(()),
         }
@@ -208,7 +207,7 @@ fn check_width(map: &ClusterMap, range: HashRange) -> Result<(), Refusal> {
     let detail = format!(
         "one watch covers at most {SHARDS_MAX} shards; watch {parts}, and resume each from your last token, if you have one"
     );
-    Err(Refusal::new(ProblemKind::TOO_MANY_SHARDS, detail).field("slice").limit(SHARDS_MAX))
+    Err(Refusal::new(ProblemType::TooManyShards, detail).field("slice").limit(SHARDS_MAX))
 }
 
 #[cfg(test)]

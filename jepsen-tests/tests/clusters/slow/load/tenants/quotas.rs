@@ -1,7 +1,7 @@
 //! Quotas through REST, both transports of the Rust client, and the command line.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_client::{Client, Error, ProblemKind};
+use borough_client::{Client, Error, ProblemType};
 use borough_proto::conditions::Kind;
 use borough_proto::limits::DEADLINE_MAX;
 use futures::future::try_join_all;
@@ -17,8 +17,8 @@ use crate::commands::transfer::borough;
 use crate::operations::monitoring::metric;
 use crate::slow::remedies::{Operator, shown_everywhere};
 
-const PARTITION: ProblemKind = ProblemKind::PARTITION_QUOTA_EXCEEDED;
-const COLLECTION: ProblemKind = ProblemKind::COLLECTION_QUOTA_EXCEEDED;
+const PARTITION: ProblemType = ProblemType::PartitionQuotaExceeded;
+const COLLECTION: ProblemType = ProblemType::CollectionQuotaExceeded;
 
 fn clients(cluster: &Cluster) -> Result<[Client; 2]> {
     let builder = || Client::builder().router(cluster.http().base()).deadline(DEADLINE_MAX);

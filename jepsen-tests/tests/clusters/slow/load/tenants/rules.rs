@@ -1,7 +1,7 @@
 //! Rules and partial indexes through REST and the command line.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::problem::ProblemKind;
+use borough_proto::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
@@ -20,7 +20,7 @@ indexes.email = { fields = [{ field = "email" }], unique = true, where = "delete
 /// Returns the problem.
 async fn fails(call: Call<'_>, rule: &str) -> Result<Value> {
     let answer = call.send().await?;
-    answer.refused_as(&[ProblemKind::RULE_VIOLATION])?;
+    answer.refused_as(&[ProblemType::RuleViolation])?;
     let problem = answer.json()?;
     check_eq!(problem["rule"], json!(rule));
     Ok(problem)
@@ -152,8 +152,8 @@ async fn holds(http: &Http, name: &str) -> Result<()> {
     http.get(&path("odd")).expect(200).await?;
     fails(http.put(&path("child"), &json!({"age": 9})), "adult").await?;
     let revive = json!({"age": 20, "deletedAt": null});
-    http.patch(&path("gone"), &revive).refused(ProblemKind::UNIQUE_VIOLATION).await?;
-    http.patch(&path("odd"), &revive).refused(ProblemKind::INDEX_VALUE).await?;
+    http.patch(&path("gone"), &revive).refused(ProblemType::UniqueViolation).await?;
+    http.patch(&path("odd"), &revive).refused(ProblemType::IndexValue).await?;
     http.patch(&path("live"), &json!({"deletedAt": 2})).expect(200).await?;
     http.put(&path("next"), &json!({"email": "a", "age": 20})).expect(201).await?;
     http.delete(&path("next")).expect(204).await?;

@@ -5,9 +5,9 @@ use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::document::parse_etag;
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::{Revival, ShardStatus};
 use borough_proto::key::hash_id;
-use borough_proto::problem::ProblemKind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, indexes};
 use jepsen_tests::http::Http;
@@ -130,7 +130,7 @@ async fn from_a_survivor_that_lags() -> Result<()> {
     http.get(&path(&lost)).header("borough-session", lost_write.need("borough-session")?).expect(404).await?;
     ensure!(parse_etag(&put(&lost, "lost").await?.etag()?) > Some(lost_version));
     http.delete(&path(&lost)).header("if-match", &lost_write.etag()?).expect(412).await?;
-    http.get(&watch).refused(ProblemKind::POSITION_EXPIRED).await?;
+    http.get(&watch).refused(ProblemType::PositionExpired).await?;
     shell.says("backup run --to @", "full backup").await?;
 
     // Together they are a quorum of the old group.
@@ -202,7 +202,7 @@ async fn without_a_survivor() -> Result<()> {
     tokio::try_join!(shell.ok("index create users name --field name --unique --wait"), reviving)?;
     until(HEAL_LIMIT, "the report", || shell.says("cluster revive 3", "Lost: all documents")).await?;
 
-    http.get(&watch).refused(ProblemKind::POSITION_EXPIRED).await?;
+    http.get(&watch).refused(ProblemType::PositionExpired).await?;
     ensure!(generation().await? != first_generation);
     for (id, etag) in (0..).zip(etags) {
         if gone.contains(&id.to_string()) {

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
+use borough_proto::error::ProblemType;
 use borough_proto::http_api::headers;
-use borough_proto::problem::ProblemKind;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
@@ -280,7 +280,7 @@ async fn check_documents(http: &Http, writer: &Writer) -> Result<()> {
             && found.header(headers::EXPIRES).is_some() == document.expires;
         ensure!(is_same, "expected write {}: {found}", document.n);
         let twin = json!({"key": writer.key(document.n)});
-        http.put(&format!("/v1/{ORDERS}/twin-{id}"), &twin).refused(ProblemKind::UNIQUE_VIOLATION).await?;
+        http.put(&format!("/v1/{ORDERS}/twin-{id}"), &twin).refused(ProblemType::UniqueViolation).await?;
     }
     let count = http.get(&format!("/v1/{ORDERS}:count?owner={}", writer.name)).expect(200).await?;
     check_eq!(count.json()?["count"], writer.documents.len());

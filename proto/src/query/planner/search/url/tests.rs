@@ -18,7 +18,7 @@ fn map(more: Option<IndexDefinition>) -> ClusterMap {
 }
 
 /// Plans a query string without escapes. The collection is sorted if the query mentions an id.
-fn plan(map: &ClusterMap, partition: Option<&str>, query: &str) -> Result<UrlPlan, FullProblem> {
+fn plan(map: &ClusterMap, partition: Option<&str>, query: &str) -> Result<UrlPlan, Problem> {
     let (mut filter, mut order_by, mut token, mut equal) = ("", "", None, Vec::new());
     for (name, value) in query.split('&').filter_map(|pair| pair.split_once('=')) {
         match name {
@@ -86,7 +86,7 @@ fn a_new_index_does_not_disturb_paging() {
     let continued = as_query(&later, &format!("{query}&pageToken={token}"));
     assert_eq!((continued.scan.index, continued.after.as_deref()), (1, Some(&b"rank"[..])));
     let foreign = plan(&later, None, &format!("tenant=acme&pageToken={token}")).unwrap_err();
-    assert_eq!(ProblemKind::of(&foreign), Some(ProblemType::BadPageToken.into()));
+    assert_eq!(ProblemType::of(&foreign), Some(ProblemType::BadPageToken));
 }
 
 #[test]
@@ -99,8 +99,7 @@ fn a_time_in_quotes_is_no_mistyped_value() {
 fn a_refusal_names_an_unfit_index() {
     let tags = json!({"fields": [{"field": "tags", "array": true}]});
     let open = json!({"fields": [{"field": "owner"}], "where": r#"state="open""#});
-    let (mistyped, partial) =
-        ((ProblemKind::from(ProblemType::BadParameter), "tags:VALUE"), (ProblemKind::NO_INDEX, "state"));
+    let (mistyped, partial) = ((ProblemType::BadParameter, "tags:VALUE"), (ProblemType::NoIndex, "state"));
     for (index, query, (kind, advice)) in [
         (&tags, r#"filter=tags>"x"&orderBy=price"#, mistyped),
         (&tags, "tags=x", mistyped),
@@ -110,14 +109,14 @@ fn a_refusal_names_an_unfit_index() {
     ] {
         let map = map(Some(serde_json::from_value(index.clone()).unwrap()));
         let problem = plan(&map, None, query).unwrap_err();
-        assert_eq!(ProblemKind::of(&problem), Some(kind), "{query}: {}", problem.detail);
+        assert_eq!(ProblemType::of(&problem), Some(kind), "{query}: {}", problem.detail);
         assert!(problem.detail.contains(advice), "{query}: {}", problem.detail);
     }
 }
 
 #[test]
 fn a_url_never_scans_and_its_refusals_keep_their_types() {
-    let (no_index, bad) = (ProblemKind::NO_INDEX, ProblemType::BadParameter.into());
+    let (no_index, bad) = (ProblemType::NoIndex, ProblemType::BadParameter);
     for (partition, query, kind, advice) in [
         (None, "filter=price>1", no_index, "needs an index on (price)"),
         (None, "filter=a IN (1, 2)", no_index, "needs an index on (a)"),
@@ -138,7 +137,7 @@ fn a_url_never_scans_and_its_refusals_keep_their_types() {
         (Some("acme"), "filter=a!=1", bad, "{id}:query"),
     ] {
         let problem = plan(&map(None), partition, query).unwrap_err();
-        assert_eq!((ProblemKind::of(&problem), problem.can_scan), (Some(kind), false), "{query}");
+        assert_eq!((ProblemType::of(&problem), problem.can_scan), (Some(kind), false), "{query}");
         assert!(problem.detail.contains(advice), "{query}: {}", problem.detail);
     }
 }

@@ -1,5 +1,5 @@
+use crate::error::{Problem, ProblemType};
 use crate::http_api::{IndexDefinition, IndexField, QueryRequest};
-use crate::problem::{FullProblem, ProblemKind};
 use crate::query::search::{Search, Selection, UrlPlan};
 use crate::query::{conflict, definition};
 use crate::wire::IndexState;
@@ -22,7 +22,7 @@ fn map(definitions: Vec<IndexDefinition>, state: IndexState) -> ClusterMap {
     ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap()
 }
 
-fn plan(map: &ClusterMap, filter: &str, order_by: &str) -> Result<Selection, FullProblem> {
+fn plan(map: &ClusterMap, filter: &str, order_by: &str) -> Result<Selection, Problem> {
     let (filter, order_by) = (Some(filter.to_owned()), Some(order_by.to_owned()));
     let request = QueryRequest { filter, order_by, ..Default::default() };
     Search::new(request)?.plan(map, &wire::CollectionInfo::default(), None)
@@ -72,9 +72,9 @@ fn a_search_without_its_index_names_it() {
         (map(Vec::new(), IndexState::Ready), IndexDefinition::new([IndexField::words("body")]));
     let problem = plan(&none, SEARCH, "MATCH desc").unwrap_err();
     assert!(problem.detail.contains(r#"{"fields":[{"field":"body","type":"words"}]}"#), "{}", problem.detail);
-    assert_eq!((problem.can_scan, problem.suggested_index), (true, Some(Box::new(wanted))));
+    assert_eq!((problem.can_scan, &problem.suggested_index), (true, &Some(wanted)));
     let building = plan(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
-    assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
+    assert_eq!(ProblemType::of(&building), Some(ProblemType::IndexBuilding));
     let partial = map(vec![text().only_where("open = true")], IndexState::Ready);
     assert!(plan(&partial, SEARCH, "").unwrap_err().detail.contains("is partial"));
     assert!(plan(&partial, &format!("open = true AND {SEARCH}"), "").is_ok());
@@ -90,7 +90,7 @@ fn a_url_takes_a_search_that_an_index_serves() {
     // Counting the rows of its ranges would count words.
     assert!(selection.index.as_ref().unwrap().has_words() && selection.ranges().is_none());
     let building = url(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();
-    assert_eq!(ProblemKind::of(&building), Some(ProblemKind::INDEX_BUILDING));
+    assert_eq!(ProblemType::of(&building), Some(ProblemType::IndexBuilding));
     assert!(
         url(&ready, SEARCH, "MATCH desc").is_ok() && url(&ready, &format!("n = 1 AND {SEARCH}"), "").is_ok()
     );

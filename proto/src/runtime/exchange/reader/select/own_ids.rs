@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::super::{ForwardError, ReadContext, Reader};
 use super::Run;
-use crate::problem::{FullProblem, ProblemKind};
+use crate::error::{Problem, ProblemType};
 use crate::query::row::{Source, partition_prefix};
 use crate::query::search::Selection;
 use crate::query::{Invalid, plan};
@@ -18,7 +18,7 @@ impl<C: ReadContext> Reader<'_, C> {
     pub(in crate::runtime::exchange::reader) async fn refuse_own_ids(
         &mut self,
         selection: &Selection,
-    ) -> Result<Option<FullProblem>, ForwardError> {
+    ) -> Result<Option<Problem>, ForwardError> {
         if !selection.is_partition_inferred || selection.after.is_some() {
             return Ok(None);
         }
@@ -30,7 +30,7 @@ impl<C: ReadContext> Reader<'_, C> {
             "{subject} stores an \"id\" of its own, which a filter tests in place of the key; to read a partition, use \
              /v1/{{collection}}/{{id}}:query, and to find stored ids, create an index on id or set \"scan\": true in a :query"
         );
-        let mut problem = FullProblem::invalid(ProblemKind::NO_INDEX, Invalid::new("filter", detail));
+        let mut problem = Problem::invalid(ProblemType::NoIndex, Invalid::new("filter", detail));
         problem.can_scan = true;
         Ok(Some(problem))
     }

@@ -11,9 +11,8 @@ use super::super::query::scan_of;
 use super::super::{ForwardError, Found, ReadContext, Reader};
 use super::{Run, Selected};
 use crate::CollectionId;
-use crate::error::ProblemType;
+use crate::error::{Problem, ProblemType};
 use crate::http_api::QueryRequest;
-use crate::problem::FullProblem;
 use crate::query::Invalid;
 use crate::query::expression::IdBound;
 use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, UrlPlan, refuse_mistake};
@@ -78,13 +77,13 @@ impl Reviewed<'_> {
 }
 
 /// The refusal for a guess, which may be wrong.
-fn overridable(selection: &Selection, invalid: Invalid) -> FullProblem {
+fn overridable(selection: &Selection, invalid: Invalid) -> Problem {
     refuse_mistake(invalid, selection.is_write)
 }
 
 impl Selected {
     /// Refuses the page of a write in which a copied item matches by its old key, or an id of digits only as text.
-    pub(super) fn checked_for_keys(mut self, selection: &Selection) -> Result<Self, FullProblem> {
+    pub(super) fn checked_for_keys(mut self, selection: &Selection) -> Result<Self, Problem> {
         if let Some(guard) = &selection.guard {
             if let Some(doubt @ KeyDoubt::Digits(_)) = selection.key_doubt.as_deref()
                 && let Some(detail) = doubt.raised_by(&self.found.documents)
@@ -104,7 +103,7 @@ impl<C: ReadContext> Reader<'_, C> {
         selection: &Selection,
         checks: &[PathCheck],
         has_matches: bool,
-    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+    ) -> Result<Result<Vec<String>, Problem>, ForwardError> {
         self.judge(Reviewed { selection, checks, has_matches, has_more: false }).await
     }
 
@@ -114,12 +113,12 @@ impl<C: ReadContext> Reader<'_, C> {
         selection: &Selection,
         checks: &[PathCheck],
         page: &Found,
-    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+    ) -> Result<Result<Vec<String>, Problem>, ForwardError> {
         let (has_matches, has_more) = (!page.documents.is_empty(), page.next_page_token.is_some());
         self.judge(Reviewed { selection, checks, has_matches, has_more }).await
     }
 
-    async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+    async fn judge(&mut self, query: Reviewed<'_>) -> Result<Result<Vec<String>, Problem>, ForwardError> {
         let Reviewed { selection, checks, .. } = query;
         let is_plain_read = !selection.is_write && !selection.is_strict;
         let mut misread = Vec::new();
@@ -128,7 +127,7 @@ impl<C: ReadContext> Reader<'_, C> {
         {
             // If others have the literal name, one user's array must not make their queries fail.
             if (check.is_certain && !is_plain_read) || !Box::pin(self.is_present(selection, check)).await? {
-                return Ok(Err(FullProblem::invalid(ProblemType::BadParameter, check.invalid())));
+                return Ok(Err(Problem::invalid(ProblemType::BadParameter, check.invalid())));
             }
             misread.extend(check.is_certain.then(|| check.invalid()));
         }
@@ -164,7 +163,7 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         plan: &UrlPlan,
         has_matches: bool,
-    ) -> Result<Result<Vec<String>, FullProblem>, ForwardError> {
+    ) -> Result<Result<Vec<String>, Problem>, ForwardError> {
         let reviewed = match plan {
             UrlPlan::Range(plan) if plan.text_times.is_empty() => Ok(Ok(Vec::new())),
             UrlPlan::Range(plan) => {
