@@ -3,7 +3,6 @@
 //!
 //! A client has one token, so the keys need none.
 
-mod recent;
 #[cfg(test)]
 mod tests;
 
@@ -13,9 +12,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use lru::LruCache;
 use serde_json::value::RawValue;
 
-use self::recent::Recent;
 use super::Key;
 use crate::document::RawDoc;
 
@@ -99,10 +98,10 @@ struct Entry {
 }
 
 struct State {
-    entries: Recent<Key, Entry>,
+    entries: LruCache<Key, Entry>,
     bytes: usize,
     /// When the latest writes ended, by the hash of their scope.
-    writes: Recent<u64, Instant>,
+    writes: LruCache<u64, Instant>,
     /// No other write ended after this.
     forgotten: Option<Instant>,
 }
@@ -122,7 +121,12 @@ impl fmt::Debug for Cache {
 
 impl Cache {
     pub fn new(bytes_max: usize, entries_max: usize) -> Self {
-        let state = State { entries: Recent::new(), bytes: 0, writes: Recent::new(), forgotten: None };
+        let state = State {
+            entries: LruCache::unbounded(),
+            bytes: 0,
+            writes: LruCache::unbounded(),
+            forgotten: None,
+        };
         Self { bytes_max, entries_max, hasher: RandomState::new(), state: Mutex::new(state) }
     }
 
@@ -134,13 +138,13 @@ impl Cache {
     pub fn look_up(&self, key: &Key, bound: Duration, now: Moment) -> Lookup {
         let scopes = [Scope::of(key), Scope::Partition(&key.id)].map(|scope| self.hasher.hash_one(scope));
         let mut state = self.state();
-        let remembered = scopes.iter().filter_map(|scope| state.writes.get(scope)).copied().max();
+        let remembered = scopes.iter().filter_map(|scope| state.writes.peek(scope)).copied().max();
         let written = remembered.max(state.forgotten);
         let since_write = |at: Moment| {
             written.map_or(Duration::MAX, |written| at.steady.saturating_duration_since(written))
         };
         let lag = Duration::from_secs((bound / 2).min(since_write(now)).min(LAG_MAX).as_secs());
-        let Some(entry) = state.entries.get(key) else {
+        let Some(entry) = state.entries.peek(key) else {
             return Lookup::Miss(Miss { old: None, lag, sent: now });
         };
         let (age, document) = (now.since(entry.sent), entry.document.clone());
@@ -148,7 +152,7 @@ impl Cache {
             && age < entry.lifetime
             && since_write(entry.sent) > entry.lag
         {
-            state.entries.touch(key);
+            state.entries.promote(key);
             return Lookup::Hit(document);
         }
         Lookup::Miss(Miss { old: Some(document), lag, sent: now })
@@ -157,15 +161,15 @@ impl Cache {
     pub fn store(&self, key: &Key, miss: &Miss, found: Option<&Found>) {
         let entry = found.and_then(|found| self.entry(key, miss, found));
         let mut state = self.state();
-        if let Some(old) = state.entries.remove(key) {
+        if let Some(old) = state.entries.pop(key) {
             state.bytes -= old.bytes;
         }
         if let Some(entry) = entry {
             state.bytes += entry.bytes;
-            state.entries.insert(key.clone(), entry);
+            state.entries.put(key.clone(), entry);
         }
-        while state.bytes > self.bytes_max || state.entries.count() > self.entries_max {
-            let Some(oldest) = state.entries.pop_oldest() else { break };
+        while state.bytes > self.bytes_max || state.entries.len() > self.entries_max {
+            let Some((_, oldest)) = state.entries.pop_lru() else { break };
             state.bytes -= oldest.bytes;
         }
     }
@@ -224,10 +228,10 @@ impl Drop for Writing<'_> {
             return;
         };
         for scope in scopes {
-            state.writes.insert(scope, now);
+            state.writes.put(scope, now);
         }
-        while state.writes.count() > WRITES_MAX {
-            let oldest = state.writes.pop_oldest();
+        while state.writes.len() > WRITES_MAX {
+            let oldest = state.writes.pop_lru().map(|(_, ended)| ended);
             state.forgotten = state.forgotten.max(oldest);
         }
     }

@@ -86,8 +86,8 @@ fn a_write_outdates_reads_that_began_before_its_end_even_once_it_is_forgotten() 
         drop(cache.writing(others[..count].iter().map(|id| Scope::Partition(id))));
         cache.store(&name, &raced, Some(&response));
         let state = cache.state();
-        assert!(state.writes.count() <= WRITES_MAX);
-        let end = state.writes.get(&cache.hasher.hash_one(Scope::of(&name))).copied().or(state.forgotten);
+        assert!(state.writes.len() <= WRITES_MAX);
+        let end = state.writes.peek(&cache.hasher.hash_one(Scope::of(&name))).copied().or(state.forgotten);
         drop(state);
         let now = Moment { steady: end.unwrap() + Duration::from_millis(7500), ..raced.sent };
         assert_eq!(asks(&cache, "a", HOUR, now, &response), Some(7));
