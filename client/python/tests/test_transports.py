@@ -14,7 +14,6 @@ import pytest
 
 import borough
 from blocking import Connect, Docs, until
-from borough._http import needs_httpx
 from proxy import Exchange
 
 HEAD = b'HTTP/1.1 200 OK\r\nBorough-Node: 1\r\nETag: "1" \r\n'
@@ -125,7 +124,7 @@ def test_surplus_bytes_are_no_response_to_the_next_request(connect: Connect, ser
 @pytest.mark.parametrize(
     "owners", [(httpx.HTTPTransport, httpx.AsyncHTTPTransport), (httpcore.ConnectionPool, httpcore.AsyncConnectionPool)]
 )
-def test_a_tool_that_patches_httpx_sees_the_requests(
+def test_a_tool_that_patches_httpx_sees_the_requests_of_that_transport(
     connect: Connect, server: Server, owners: tuple[type, type]
 ) -> None:
     seen = []
@@ -138,7 +137,7 @@ def test_a_tool_that_patches_httpx_sees_the_requests(
 
         return method
 
-    docs, direct = (connect(server.url, **options).collection("docs") for options in ({}, {"transport": "socket"}))
+    docs, direct = (connect(server.url, **options).collection("docs") for options in ({"transport": "httpx"}, {}))
     docs.get("a")
     with pytest.MonkeyPatch.context() as patch:
         for owner, name in zip(owners, ("handle_request", "handle_async_request"), strict=True):
@@ -146,7 +145,6 @@ def test_a_tool_that_patches_httpx_sees_the_requests(
         docs.get("a")
         direct.get("a")
     assert (len(seen), len(server.seen)) == (1, 3)
-    assert not needs_httpx(None)
 
 
 def test_what_http_cannot_carry_is_refused(connect: Connect, server: Server) -> None:

@@ -6,10 +6,8 @@ Failures are httpx's exceptions with either transport, because programs see them
 from __future__ import annotations
 
 import select
-import sys
 from collections.abc import Callable
 from functools import partial
-from types import FunctionType
 from typing import NamedTuple
 
 import httpx
@@ -25,13 +23,6 @@ else:
 IDLE_SECONDS = 5
 """Below the time for which routers and common proxies keep an idle connection."""
 _HEAD_BYTES_MAX = 100 << 10
-# respx replaces httpcore's methods. pytest-httpx, VCR.py and OpenTelemetry replace httpx's.
-_HTTPX_METHODS = [
-    ("httpx", "HTTPTransport", "handle_request"),
-    ("httpx", "AsyncHTTPTransport", "handle_async_request"),
-    ("httpcore", "ConnectionPool", "handle_request"),
-    ("httpcore", "AsyncConnectionPool", "handle_async_request"),
-]
 
 
 class Outgoing(NamedTuple):
@@ -139,22 +130,6 @@ def input_check(descriptor: int) -> Callable[[], object]:
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)
     return partial(poll.poll, 0)
-
-
-def needs_httpx(transport: str | None) -> bool:
-    """Ask for each request, because a test may mock httpx after the client has connected."""
-    return not HAS_PARSER or transport == "httpx" or (transport is None and _is_httpx_patched())
-
-
-def _is_httpx_patched() -> bool:
-    """Whether a tool mocks or traces httpx now. It may have begun before this module was imported."""
-    for package, owner, name in _HTTPX_METHODS:
-        method = getattr(getattr(sys.modules.get(package), owner, None), name, None)
-        # A wrapper copies the original's `__module__`, but not its globals. A proxy copies all but its type.
-        is_original = type(method) is FunctionType and method.__globals__.get("__name__", "").startswith(f"{package}.")
-        if method is not None and not is_original:
-            return True
-    return False
 
 
 def as_httpx(error: Exception, failure: type[httpx.RequestError], timeout: type[httpx.RequestError]) -> Exception:

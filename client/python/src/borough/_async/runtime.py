@@ -15,7 +15,7 @@ import anyio
 
 from .._call import Broken
 from .._forks import disown_inherited
-from .._http import Incoming, Outgoing, needs_httpx
+from .._http import HAS_PARSER, Incoming, Outgoing
 from .connection import Connection, HttpxConnection, SocketConnection
 
 T = TypeVar("T")
@@ -80,7 +80,7 @@ class Tasks:
 
 class _Pool:
     def __init__(self, most: int) -> None:
-        self.idle: defaultdict[tuple[str, type[Connection]], list[Connection]] = defaultdict(list)
+        self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
         self.slots = asyncio.Semaphore(most)
 
     async def acquire(self, deadline: float) -> bool:
@@ -93,7 +93,8 @@ class _Pool:
 
 class Connections:
     def __init__(self, transport: str | None, tls: ssl.SSLContext, most: int) -> None:
-        self._transport, self._tls, self._most = transport, tls, most
+        self._kind = SocketConnection if HAS_PARSER and transport != "httpx" else HttpxConnection
+        self._tls, self._most = tls, most
         # A connection works only in the event loop that opened it.
         self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
         self._pid = os.getpid()
@@ -118,9 +119,8 @@ class Connections:
         if not background and not await pool.acquire(deadline):
             raise Broken(None, sent=False)
         try:
-            kind = HttpxConnection if needs_httpx(self._transport) else SocketConnection
-            idle = pool.idle[router, kind]
-            connection = idle.pop() if idle else kind(router, self._tls)
+            idle = pool.idle[router]
+            connection = idle.pop() if idle else self._kind(router, self._tls)
             result = await connection.send(request, deadline)
             if len(idle) < self._most and pool in self._own_pools().values():
                 idle.append(connection)

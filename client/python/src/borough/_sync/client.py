@@ -68,7 +68,7 @@ class Client:
             cache_entries: Keeps no more than this many documents.
             follow_leader: Prefers the one of `routers` that runs inside the leader's node. Use it only with leader
                 leases, because it makes one machine serve all reads.
-            transport: By default `socket`, or the slower `httpx` while a tool mocks or traces that library.
+            transport: `socket`, the default, or the slower `httpx`, for tools that mock or trace that library.
         """
         if routers is None:
             routers = os.environ.get("BOROUGH_ROUTER") or "http://127.0.0.1:8080"

@@ -20,7 +20,7 @@ from typing import Annotated, Any, TypeVar
 
 from .._call import Broken
 from .._forks import disown_inherited
-from .._http import Incoming, Outgoing, needs_httpx
+from .._http import HAS_PARSER, Incoming, Outgoing
 from .connection import Connection, HttpxConnection, SocketConnection
 
 T = TypeVar("T")
@@ -105,7 +105,7 @@ class Tasks:
 class _Pool:
     def __init__(self, most: int) -> None:
         self.pid = os.getpid()
-        self.idle: defaultdict[tuple[str, type[Connection]], list[Connection]] = defaultdict(list)
+        self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
         self.calls: set[object] = set()
         """Those with a slot. Unlike a count, it lets an interrupted call leave without knowing whether it got one."""
         self._most, self._admitting, self._turn = most, threading.RLock(), threading.Lock()
@@ -131,7 +131,8 @@ class _Pool:
 
 class Connections:
     def __init__(self, transport: str | None, tls: ssl.SSLContext, most: int) -> None:
-        self._transport, self._tls, self._most = transport, tls, most
+        self._kind = SocketConnection if HAS_PARSER and transport != "httpx" else HttpxConnection
+        self._tls, self._most = tls, most
         self._pool = _Pool(most)
 
     def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
@@ -142,9 +143,8 @@ class Connections:
         try:
             if not background and not pool.admit(call, deadline):
                 raise Broken(None, sent=False)
-            kind = HttpxConnection if needs_httpx(self._transport) else SocketConnection
-            idle = pool.idle[router, kind]
-            connection = _take(idle) or kind(router, self._tls)
+            idle = pool.idle[router]
+            connection = _take(idle) or self._kind(router, self._tls)
             result = connection.send(request, deadline)
             if len(idle) < self._most and pool is self._pool:
                 # In this order, an interruption cannot close a connection that another thread has taken.
