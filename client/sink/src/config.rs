@@ -124,9 +124,8 @@ impl TryFrom<String> for Timeout {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let allowed = Duration::from_secs(1)..=Duration::from_secs(600);
-        let parsed = humantime_serde::re::humantime::parse_duration(&text).ok();
-        let parsed = borough_proto::units::duration(&text).ok().or(parsed);
-        parsed
+        borough_proto::units::duration(&text)
+            .ok()
             .filter(|timeout| allowed.contains(timeout))
             .map(Self)
             .ok_or("expected a duration from \"1s\" to \"10m\"")
