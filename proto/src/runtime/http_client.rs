@@ -1,6 +1,6 @@
-//! Builds every HTTP/1.1 client: a pool of plain and TLS connections. It ignores proxy variables and follows no redirects.
+//! Builds an HTTP/1.1 client: a pool of plain and TLS connections. It ignores proxy variables and follows no redirects.
 //!
-//! The clients use hyper and rustls directly. Enabling TLS in reqwest would also change an application's own
+//! The client uses hyper and rustls directly. Enabling TLS in reqwest would also change an application's own
 //! reqwest, because Cargo unifies features.
 
 use std::io;
@@ -12,7 +12,7 @@ use hyper::Uri;
 use hyper::body::Body;
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy;
-use hyper_util::client::legacy::connect::{Connect, HttpConnector};
+use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use rustls::ClientConfig;
 use tower::Service;
@@ -29,23 +29,11 @@ const KEEPALIVE: Duration = Duration::from_secs(15);
 
 type Cause = Box<dyn std::error::Error + Send + Sync>;
 
-/// Sends requests with bodies of type `B`, over connections that `T` opens.
-pub type Client<B, T = HttpConnector> = legacy::Client<Connector<HttpsConnector<T>>, B>;
+/// Sends requests with bodies of type `B`.
+pub type Client<B> = legacy::Client<Connector, B>;
 
 /// `connect_max` limits name resolution, connecting and the TLS handshake together.
 pub fn build<B: Body<Data: Send> + Send>(tls: ClientConfig, connect_max: Duration) -> Client<B> {
-    build_over(|tcp| tcp, tls, connect_max)
-}
-
-/// Like [`build`], with a layer between TCP and TLS, such as a proxy.
-pub fn build_over<B: Body<Data: Send> + Send, T>(
-    layer: impl FnOnce(HttpConnector) -> T,
-    tls: ClientConfig,
-    connect_max: Duration,
-) -> Client<B, T>
-where
-    Connector<HttpsConnector<T>>: Connect + Clone,
-{
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
@@ -56,7 +44,7 @@ where
     tcp.set_keepalive_retries(Some(3));
     #[cfg(target_os = "linux")]
     tcp.set_tcp_user_timeout(Some(connect_max.max(2 * KEEPALIVE)));
-    let connector = Connector { inner: HttpsConnector::from((layer(tcp), tls)), connect_max };
+    let connector = Connector { inner: HttpsConnector::from((tcp, tls)), connect_max };
     legacy::Client::builder(TokioExecutor::new())
         .pool_timer(TokioTimer::new())
         .pool_idle_timeout(IDLE_MAX)
@@ -65,13 +53,13 @@ where
 
 /// Opens a connection within a time limit.
 #[derive(Debug, Clone)]
-pub struct Connector<C> {
-    inner: C,
+pub struct Connector {
+    inner: HttpsConnector<HttpConnector>,
     connect_max: Duration,
 }
 
-impl<C: Service<Uri, Error = Cause, Future: Send + 'static>> Service<Uri> for Connector<C> {
-    type Response = C::Response;
+impl Service<Uri> for Connector {
+    type Response = <HttpsConnector<HttpConnector> as Service<Uri>>::Response;
     type Error = Cause;
     type Future = BoxFuture<'static, Result<Self::Response, Cause>>;
 

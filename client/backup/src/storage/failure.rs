@@ -19,7 +19,7 @@ pub fn explain(verb: &str, path: &str, error: impl Into<anyhow::Error>) -> anyho
     let error = error.into();
     let cause = error.root_cause().to_string();
     let otherwise = if path.starts_with("s3://") {
-        "check the endpoint, and that the server is running"
+        "check the endpoint and any proxy, and that the server is running"
     } else {
         "check the disk"
     };
@@ -31,7 +31,8 @@ fn remedy(cause: &(dyn Error + 'static)) -> Option<&'static str> {
     #[cfg(feature = "s3")]
     if let Some(refused) = cause.downcast_ref::<super::s3::Refused>() {
         return refused.remedy();
-    } else if cause.is::<super::s3::ProxyFailed>() {
+    } else if cause.to_string().starts_with("tunnel error") {
+        // The library does not export that error's type.
         return Some(CHECK_PROXY);
     } else if borough_proto::http_client::BadCertificate::find(cause).is_some() {
         return Some("to trust a private CA, set AWS_CA_BUNDLE to its PEM file");

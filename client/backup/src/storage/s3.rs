@@ -11,28 +11,27 @@ use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody, HttpResponse,
-    HttpService,
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::prefix::PrefixStore;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
+use reqwest::{Body, Client, NoProxy, Proxy};
+use url::Url;
 
 use super::StorageOptions;
 use crate::format::FILE_BYTES_MAX;
 
-mod proxy;
 mod refused;
 #[cfg(test)]
 mod tests;
 
-use proxy::Proxies;
-pub use proxy::ProxyFailed;
 pub use refused::Refused;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Marks the request for a token of the cloud's metadata service.
 const METADATA_TOKEN_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
+const LOOPBACK: &str = "localhost,127.0.0.0/8,::1";
 
 type Variables = HashMap<String, String>;
 
@@ -95,7 +94,7 @@ fn settings(variables: &Variables, options: &StorageOptions) -> Result<HashMap<K
         options.endpoint.as_ref().or(settings.get(&Key::S3Endpoint)).or(settings.get(&Key::Endpoint));
     let mut is_amazon = true;
     if let Some(endpoint) = endpoint {
-        let url = url::Url::parse(endpoint).ok();
+        let url = Url::parse(endpoint).ok();
         let url = url.filter(|url| matches!(url.scheme(), "http" | "https") && url.username().is_empty());
         let url = url.context("the S3 endpoint must be an http:// or https:// URL without credentials")?;
         is_amazon = url.domain().is_some_and(|host| host.trim_end_matches(".cn").ends_with(".amazonaws.com"));
@@ -112,28 +111,68 @@ fn settings(variables: &Variables, options: &StorageOptions) -> Result<HashMap<K
     Ok(settings)
 }
 
+/// The proxy that the variables name for the endpoint's scheme. Errors never quote a variable, which may hold a password.
+fn proxy(variables: &Variables, is_plain: bool) -> Result<Option<Proxy>> {
+    let first = |names: [&'static str; 3]| {
+        names
+            .into_iter()
+            .find_map(|name| Some((name, variables.get(name)?.trim())).filter(|(_, value)| !value.is_empty()))
+    };
+    let [lower, upper] = if is_plain { ["http_proxy", "HTTP_PROXY"] } else { ["https_proxy", "HTTPS_PROXY"] };
+    let excluded = first(["AWS_PROXY_EXCLUDES", "no_proxy", "NO_PROXY"]).map_or("", |(_, hosts)| hosts);
+    // The library applies `*` only to names.
+    let Some((name, url)) = first(["AWS_PROXY_URL", lower, upper]).filter(|_| excluded != "*") else {
+        return Ok(None);
+    };
+    // It would bypass a proxy with any other scheme silently. A SOCKS proxy fails only if it is used.
+    let is_known =
+        |(scheme, _): (&str, &str)| matches!(scheme, "http" | "https" | "socks4" | "socks5" | "socks5h");
+    let proxy = Proxy::all(url).ok().filter(|_| url.split_once("://").is_none_or(is_known));
+    let proxy =
+        proxy.with_context(|| format!("{name} must be of the form http://[USER:PASSWORD@]HOST:PORT"))?;
+    let loopback = if name == "AWS_PROXY_URL" { "" } else { LOOPBACK };
+    Ok(Some(proxy.no_proxy(NoProxy::from_string(&format!("{excluded},{loopback}")))))
+}
+
 #[derive(Debug, Clone)]
 struct Http {
-    client: http_client::Client<HttpRequestBody, proxy::Connector>,
-    proxies: Arc<Proxies>,
+    client: Client,
+    /// For plain requests that are not for the endpoint. They fetch credentials, which no proxy may see.
+    direct: Client,
+    endpoint: Option<Url>,
 }
 
 impl Http {
     fn new(variables: &Variables, endpoint: Option<&str>) -> Result<Self> {
         let ca = variables.get("AWS_CA_BUNDLE").filter(|path| !path.is_empty()).map(Path::new);
         let tls = http_client::tls_config(ca).map_err(|error| anyhow!("AWS_CA_BUNDLE: {error}"))?;
-        let proxies = Arc::new(Proxies::new(variables, endpoint)?);
-        let layer = |tcp| proxy::Connector { tcp, proxies: Arc::clone(&proxies) };
-        Ok(Self { client: http_client::build_over(layer, tls, CONNECT_TIMEOUT), proxies })
+        let builder = || {
+            let builder = Client::builder().tls_backend_preconfigured(tls.clone()).no_proxy();
+            builder.connect_timeout(CONNECT_TIMEOUT).redirect(reqwest::redirect::Policy::none())
+        };
+        let endpoint = endpoint.map(Url::parse).transpose()?;
+        let direct = builder().build()?;
+        let client = match proxy(variables, endpoint.as_ref().is_some_and(|url| url.scheme() == "http"))? {
+            Some(proxy) => builder().proxy(proxy).build()?,
+            None => direct.clone(),
+        };
+        Ok(Self { client, direct, endpoint })
+    }
+
+    async fn execute(&self, request: HttpRequest) -> reqwest::Result<http::Response<Body>> {
+        let request = reqwest::Request::try_from(request.map(Body::wrap))?;
+        let is_endpoint = self.endpoint.as_ref().is_some_and(|url| url.origin() == request.url().origin());
+        let client =
+            if is_endpoint || request.url().scheme() == "https" { &self.client } else { &self.direct };
+        Ok(client.execute(request).await?.into())
     }
 
     /// Reads the whole body, so that one timeout and one retry cover it. An error status becomes [`Refused`], unless
     /// `object_store` acts on it.
-    async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        self.proxies.authorize(&mut request);
+    async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let deletes = request.method() == Method::DELETE;
         let asks_for_token = request.headers().contains_key(METADATA_TOKEN_TTL);
-        let response = self.client.request(request).await;
+        let response = self.execute(request).await;
         let (head, body) =
             response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
         let body = Limited::new(body, FILE_BYTES_MAX as usize).collect().await;

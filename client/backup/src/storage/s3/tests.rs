@@ -1,6 +1,7 @@
 //! The settings, and the requests that they lead to.
 
 use object_store::ObjectStoreExt as _;
+use object_store::client::HttpRequestBody;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpListener;
 
@@ -50,25 +51,29 @@ fn amazon_gets_checksums_by_default() {
     }
 }
 
-#[test]
-fn the_variables_choose_a_proxy_but_never_for_plain_credential_requests() {
-    let all = "http_proxy=plain:1 HTTPS_PROXY=http://secure:1";
-    for (line, endpoint, url, expected) in [
-        (all, None, "https://s3.test/b", Some("secure")),
-        (all, Some("http://s3.test"), "http://s3.test/b", Some("plain")),
-        (all, Some("http://s3.test"), "http://credentials.test/", None),
-        (all, Some("http://localhost:9"), "http://localhost:9/b", None),
-        ("HTTPS_PROXY=secure:1 no_proxy=other,.test", None, "https://s3.test/b", None),
-        ("HTTPS_PROXY=secure:1 NO_PROXY=*", None, "https://192.0.2.1/b", None),
-        ("HTTPS_PROXY=secure:1 AWS_PROXY_URL=own:1", None, "https://s3.test/b", Some("own")),
-        ("AWS_PROXY_URL=own:1 AWS_PROXY_EXCLUDES=s3.test", None, "https://s3.test/b", None),
-        ("HTTP_PROXY=socks5://unused:1", None, "https://s3.test/b", None),
+#[tokio::test]
+async fn the_variables_choose_a_proxy_but_never_for_plain_credential_requests() {
+    let (server, proxy) =
+        (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let local = format!("http://{}", server.local_addr().unwrap());
+    let (local, plain, secure) = (local.as_str(), "http://s3.test", "https://s3.test");
+    for (line, endpoint, url, listener) in [
+        ("HTTPS_PROXY=http://@ HTTP_PROXY=junk://", None, secure, &proxy),
+        ("http_proxy=@ NO_PROXY=other", Some(plain), plain, &proxy),
+        ("HTTPS_PROXY=junk:// AWS_PROXY_URL=@", None, secure, &proxy),
+        ("AWS_PROXY_URL=@", Some(plain), local, &server),
+        ("HTTP_PROXY=socks5://@", Some(local), local, &server),
+        ("AWS_PROXY_URL=@ no_proxy=other,127.0.0.1", Some(local), local, &server),
+        ("AWS_PROXY_URL=@ AWS_PROXY_EXCLUDES=*", Some(local), local, &server),
     ] {
-        let proxy = Proxies::new(&variables("", line), endpoint).unwrap().choose(&url.parse().unwrap());
-        assert_eq!(proxy.as_ref().and_then(|proxy| proxy.uri().host()), expected, "{line} {url}");
+        let line = line.replace('@', &proxy.local_addr().unwrap().to_string());
+        let http = Http::new(&variables("", &line), endpoint).unwrap();
+        let request = http::Request::get(url).body(HttpRequestBody::empty()).unwrap();
+        let both = async { tokio::join!(http.send(request), answer(listener, "403 Forbidden")) };
+        assert!(tokio::time::timeout(CONNECT_TIMEOUT, both).await.is_ok(), "{line} {url}");
     }
-    for line in ["HTTPS_PROXY=socks5://user:MARKER@proxy:1", "HTTPS_PROXY=http://"] {
-        let error = Proxies::new(&variables("", line), None).unwrap_err().to_string();
+    for line in ["HTTPS_PROXY=ftp://user:MARKER@proxy:1", "HTTPS_PROXY=http://"] {
+        let error = Http::new(&variables("", line), None).unwrap_err().to_string();
         assert!(error.contains("HTTPS_PROXY must be") && !error.contains("MARKER"), "{error}");
     }
 }
@@ -123,7 +128,7 @@ async fn a_refused_tunnel_is_blamed_on_the_proxy() {
     let request = http::Request::get(&endpoint).body(HttpRequestBody::empty()).unwrap();
     let (sent, _) = tokio::join!(http.send(request), answer(&proxy, "502 Bad Gateway"));
     let text = crate::storage::explain("read", "s3://bucket/x", sent.unwrap_err()).to_string();
-    assert!(text.contains("the proxy failed") && text.contains("NO_PROXY"), "{text}");
+    assert!(text.contains("check the proxy") && text.contains("NO_PROXY"), "{text}");
 }
 
 async fn bucket() -> (TcpListener, Storage) {
