@@ -13,6 +13,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use borough_proto::conditions::certificate::CA_NAME;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
 use borough_proto::{reload, token};
+use data_encoding::HEXLOWER;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData,
@@ -42,8 +43,7 @@ fn params(name: &str, hosts: Vec<String>, days: u32) -> Result<CertificateParams
 
 /// Derived from the key, so that a key finds its certificate in a file of several CAs.
 fn ca_name(key: &KeyPair) -> String {
-    let hex = |bytes: &[u8]| bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"));
-    format!("{CA_NAME}{:.12}", hex(&token::digest(&hex(key.public_key_raw()))))
+    format!("{CA_NAME}{:.12}", HEXLOWER.encode(&token::digest(&HEXLOWER.encode(key.public_key_raw()))))
 }
 
 fn ca_params(key: &KeyPair, days: u32) -> Result<CertificateParams> {

@@ -1,9 +1,6 @@
 //! Words for commands that are printed for a shell.
 
-/// As a POSIX shell reads it.
+/// As a POSIX shell reads it. Paths and arguments have no NUL byte, which alone cannot be quoted.
 pub fn quoted(text: &str) -> String {
-    if text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/:._-+@".contains(&byte)) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
+    shlex::try_quote(text).unwrap_or_default().into_owned()
 }

@@ -191,7 +191,7 @@ fn ready_message(port: u16) -> String {
 
 /// The token stays in its file, because this output often ends up in logs.
 fn secure_ready_message(cluster: &LocalCluster, secure: &Secure) -> String {
-    let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+    let quote = |path: &Path| borough_launch::shell::quoted(&path.to_string_lossy());
     let url = cluster.router_url();
     let lines = [
         format!("ready: {url}"),

@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 use super::{Options, Preview};
 use crate::format::sha256;
 use crate::plan::Plan;
-use crate::restore::choice::quoted;
 use crate::restore::running;
 use crate::{Event, Observer, Point, Storage, cluster_time_ms, without_hint};
 
@@ -83,26 +82,25 @@ pub fn describe(
     started_ms: u64,
 ) -> InPlaceRestore {
     let (cut, time_ms, location) = (start.cut.number, start.cut.time_ms, storage.identity());
-    let point = match start.between {
-        Some(_) => format!("--at={}", format_time(time_ms)),
-        None => format!("--cut={cut}"),
-    };
-    let mut words = Vec::from(["borough", "restore", "--from", location.as_str()].map(str::to_owned));
-    words.extend(options.flags.iter().cloned().chain([point]));
-    words.extend(until_ms.map(|until_ms| format!("--until={}", format_time(until_ms))));
-    words.extend(options.id.map(|_| "--partition=ID".to_owned()));
-    words.extend(
-        (!options.collections.is_empty()).then(|| format!("--collection={}", options.collections.join(","))),
-    );
-    words.extend(options.fields.iter().map(|field| format!("--fields={field}")));
-    words.extend(options.remaining_expiry.then(|| "--expiry=remaining".to_owned()));
-    words.extend(options.all_subscriptions.then(|| "--all-subscriptions".to_owned()));
-    words.extend(options.even_if_erased.then(|| "--even-if-erased".to_owned()));
-    words.extend(options.definitions.map(|side| side.flag().to_owned()));
+    let mut values = vec![match start.between {
+        Some(_) => ("--at", format_time(time_ms)),
+        None => ("--cut", cut.to_string()),
+    }];
+    values.extend(until_ms.map(|until_ms| ("--until", format_time(until_ms))));
+    values.extend(options.id.map(|_| ("--partition", "ID".to_owned())));
+    values.extend((!options.collections.is_empty()).then(|| ("--collection", options.collections.join(","))));
+    values.extend(options.fields.iter().map(|field| ("--fields", field.to_string())));
+    let mut words = vec!["borough", "restore", "--from", location.as_str()];
+    words.extend(options.flags.iter().map(String::as_str));
+    words.extend(values.iter().flat_map(|(flag, value)| [*flag, value.as_str()]));
+    words.extend(options.remaining_expiry.then_some("--expiry=remaining"));
+    words.extend(options.all_subscriptions.then_some("--all-subscriptions"));
+    words.extend(options.even_if_erased.then_some("--even-if-erased"));
+    words.extend(options.definitions.map(|side| side.flag()));
     InPlaceRestore {
         name: digest(storage, options, &json!([time_ms, until_ms])),
         request: request(storage, options),
-        command: Vec::from_iter(words.iter().map(|word| quoted(word))).join(" "),
+        command: shlex::try_join(words).unwrap_or_default(),
         cut,
         time_ms,
         until_ms,

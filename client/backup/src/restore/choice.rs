@@ -92,16 +92,8 @@ pub(super) fn name(storage: &Storage, options: &RestoreOptions, plan: &Plan, sta
     words.extend([flag, point.as_str()]);
     words.extend(options.flags());
     words.extend(options.replace.then_some("--replace"));
-    let name = format!("{head} {}", Vec::from_iter(words.into_iter().map(quoted)).join(" "));
+    let name = format!("{head} {}", shlex::try_join(words).unwrap_or_default());
     if name.len() <= NAME_BYTES_MAX { name } else { head }
-}
-
-/// As a shell needs it.
-pub(crate) fn quoted(word: &str) -> String {
-    if word.chars().all(|one| one.is_ascii_alphanumeric() || "-_./:=".contains(one)) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
 }
 
 /// The plan, and the unfinished restore of it. A repeated command keeps the cut or the moment that it meant at first.

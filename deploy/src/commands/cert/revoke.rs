@@ -16,6 +16,7 @@ use borough_proto::token::now_ms;
 use borough_proto::wire::access_client::AccessClient;
 use borough_proto::wire::security_change::Action;
 use borough_proto::wire::{self, RevokedCertificate};
+use data_encoding::HEXLOWER;
 use tokio::time::timeout;
 
 use crate::commands::cluster::{cause, channel};
@@ -103,7 +104,7 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
         let why = format!("revoke the certificate on {node}: {}", cause(&status));
         if Cause::CertificateInUse.explains(&status) { anyhow!(Spared(why)) } else { anyhow!(why) }
     })?;
-    print(&format!("revoked {} with key {}\n", leaf.subject, hex(&key)))
+    print(&format!("revoked {} with key {}\n", leaf.subject, HEXLOWER.encode(&key)))
 }
 
 pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {
@@ -116,15 +117,11 @@ pub async fn list(node: &str, cert_dir: Option<&Path>) -> Result<()> {
     for revoked in map.security.unwrap_or_default().revoked {
         let line = serde_json::json!({
             "subject": revoked.subject,
-            "keySha256": hex(&revoked.key_sha256),
+            "keySha256": HEXLOWER.encode(&revoked.key_sha256),
             "revoked": format_time(revoked.revoked_ms),
             "expires": format_time(revoked.expires_ms),
         });
         print(&format!("{line}\n"))?;
     }
     Ok(())
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
 }

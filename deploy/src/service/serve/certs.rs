@@ -14,10 +14,11 @@ use borough_proto::http_api::format_time;
 use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
 use borough_proto::token::{Digest, now_ms};
 use borough_proto::{ClusterMap, wire};
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{Stage, State, create_private, update};
-use super::invitation::{Invitation, Kind, hex};
+use super::invitation::{Invitation, Kind};
 use super::{NODE_PORT, with_port};
 use crate::cli::CERTIFICATE_DAYS;
 use crate::exit::{Failure, warn};
@@ -179,9 +180,10 @@ impl Certs {
             .into_iter()
             .flat_map(|role| self.keys_of(role))
             .filter(|key| {
-                old.revoked.contains(&hex(key)) || listed.iter().any(|listed| *listed.key_sha256 == *key)
+                old.revoked.contains(&HEXLOWER.encode(key))
+                    || listed.iter().any(|listed| *listed.key_sha256 == *key)
             })
-            .map(|key| hex(&key))
+            .map(|key| HEXLOWER.encode(&key))
             .collect();
         update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone, revoked })?, ca::PUBLIC)
     }
@@ -248,7 +250,7 @@ impl Certs {
         purpose: &str,
     ) -> Result<(Invitation, PathBuf)> {
         let (node_cert, node_key) = ca::named_node_pair(&self.0, address, names, days)?;
-        let id = hex(&key_digest(&leaf(&node_cert)?.der));
+        let id = HEXLOWER.encode(&key_digest(&leaf(&node_cert)?.der));
         create_private(&self.file(INVITED))?;
         let folder = self.file(INVITED).join(address);
         create_private(&folder)?;
@@ -288,7 +290,7 @@ impl Certs {
             return Ok(None);
         }
         let revoked = self.recorded().unwrap_or_default().revoked;
-        let is_revoked = self.keys_of(role).iter().any(|key| revoked.contains(&hex(key)));
+        let is_revoked = self.keys_of(role).iter().any(|key| revoked.contains(&HEXLOWER.encode(key)));
         let is_lost =
             ca::read_certificates(&self.file(&format!("{role}.crt"))).unwrap_or_default().is_empty();
         if is_lost && !is_revoked {

@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_proto::http_api::format_time;
 use borough_proto::tls::parse_pem;
 use borough_proto::token;
+use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 
 use super::directory::{Stage, State};
@@ -44,17 +45,13 @@ pub struct Invitation {
     pub backup_cert: Option<String>,
 }
 
-pub(super) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |text, byte| format!("{text}{byte:02x}"))
-}
-
 /// Mail and editors change line ends, indentation and empty lines, and none of them matters.
 fn lines(text: &str) -> Vec<&str> {
     text.lines().map(str::trim).filter(|line| !line.is_empty()).collect()
 }
 
 fn checksum_line(lines: &[&str]) -> String {
-    format!("{CHECKSUM_KEY}\"{}\"", hex(&token::digest(&lines.join("\n"))))
+    format!("{CHECKSUM_KEY}\"{}\"", HEXLOWER.encode(&token::digest(&lines.join("\n"))))
 }
 
 impl Invitation {

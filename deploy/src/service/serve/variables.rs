@@ -11,10 +11,10 @@ use borough_launch::shell::quoted;
 use borough_proto::secret::Secret;
 use borough_proto::tls::Role;
 use borough_proto::token;
+use data_encoding::HEXLOWER;
 
 use super::certs::is_at;
 use super::directory::{Directory, create_private, update as update_file};
-use super::invitation::hex;
 use crate::text;
 
 const HEADER: &str = "# Load it with `. admin.env`. `borough serve` keeps the URL and the paths current, unless you change them.\n";
@@ -40,7 +40,7 @@ fn with_lines(text: &str, lines: &[String]) -> String {
 
 /// As [`with_lines`], but keeps what the operator has changed or deleted. A file without digests takes all `lines`.
 fn with_choices(text: &str, lines: &[String]) -> String {
-    let digest = |line: &str| format!("{:.8}", hex(&token::digest(line)));
+    let digest = |line: &str| format!("{:.8}", HEXLOWER.encode(&token::digest(line)));
     let mut kept = lines.to_vec();
     if let Some(chosen) = text.lines().find_map(|line| line.strip_prefix(CHOSEN)) {
         kept.retain(|line| {

@@ -244,10 +244,10 @@ pub async fn repeated(cluster: &Cluster, shell: &Shell) -> Result<()> {
         Box::pin(in_place::apply(client, &preview, &drop, drop)).await?;
         let name = client.in_place_restores().await?.pop().context("not recorded")?.name;
         client.lease(&name, "restore", Duration::ZERO).await?;
-        until(HEAL_LIMIT, "a condition", || shell.fails("doctor", "--collection=seats`, or abandon it")).await
+        until(HEAL_LIMIT, "a condition", || shell.fails("doctor", "--collection seats`, or abandon it")).await
     };
     Box::pin(stop()).await?;
-    shell.says("restore --from @ --abandon", "--collection=seats").await?;
+    shell.says("restore --from @ --abandon", "--collection seats").await?;
     shell.fails("restore --from @ --abandon", "no restore in place is unfinished").await?;
     Box::pin(stop()).await?;
 

@@ -220,7 +220,7 @@ async fn admin_env_fits_a_public_certificate_and_keeps_corrections() -> Result<(
     let output = run(&site.args("put users 1 {}"), &variables, b"", LIMIT).await?;
     ensure!(output.status.success(), "{output:?}");
 
-    replace_in(&site, "a/admin.env", "BOROUGH_CA=\n", &format!("BOROUGH_CA=\"{roots}\"\n"))?;
+    replace_in(&site, "a/admin.env", "BOROUGH_CA=''\n", &format!("BOROUGH_CA=\"{roots}\"\n"))?;
     server.kill()?;
     let _server = site.serve("a", flags).await?;
     site.ok("get users 1").await.map(drop)
