@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::admission::{Admission, Delayed};
 use borough_proto::exchange::local::LocalNode;
@@ -13,6 +12,7 @@ use borough_proto::exchange::memory::{self, Amount, Limit, MemoryBudget};
 use borough_proto::exchange::{Answer, Forwarder};
 use borough_proto::metrics::{Process, recorder};
 use borough_proto::wire::ReadReply;
+use borough_proto::{ShardId, format};
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::{Mutex, Semaphore};
 
@@ -175,10 +175,11 @@ impl App {
             return Err(unavailable(&why));
         }
         self.check_certificate()?;
-        if self.forwarder.watch().map().shards().is_empty() {
+        let map = self.forwarder.watch().map();
+        if map.shards().is_empty() {
             return Err(self.no_cluster());
         }
-        Ok(())
+        format::check_served(&map).map_err(|why| unavailable(&why))
     }
 
     /// Fails while the nodes refuse this router's key, because requests would only wait for their deadline.
@@ -245,7 +246,7 @@ impl App {
     }
 }
 
-fn unavailable(why: &str) -> Refusal {
+pub(crate) fn unavailable(why: &str) -> Refusal {
     Refusal::new(ProblemType::Unavailable, why).retry_after(Duration::from_secs(1))
 }
 

@@ -43,9 +43,9 @@ fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }
 
-/// The cluster's time, which one wrong clock cannot change. Older nodes do not tell it, so this machine's stands in.
+/// The cluster's time, which one wrong clock cannot change.
 async fn cluster_time_ms(client: &borough_proto::exchange::backup::BackupClient) -> anyhow::Result<u64> {
-    Ok(Box::pin(client.time_ms()).await?.unwrap_or_else(now_ms))
+    Ok(Box::pin(client.time_ms()).await?)
 }
 
 /// The seconds since `time_ms` by this machine's clock, unless it is in the future.

@@ -4,6 +4,7 @@
 //! changes, so any of its replicas can tell which writes it has applied. The others go on under a session that is derived
 //! from the caller's, and the successors recognise their resends (I9).
 
+use borough_proto::ShardId;
 use borough_proto::exchange::{ForwardError, Forwarder, Why};
 use borough_proto::key::hash_id;
 use borough_proto::limits::{PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
@@ -11,7 +12,7 @@ use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome};
-use borough_proto::{ShardId, format};
+use borough_proto::write::delete_all;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -163,8 +164,7 @@ impl<'a> Forward<'a> {
         ))
     }
 
-    async fn write(&self, mut command: wire::Command) -> Result<wire::CommandReply, Fault> {
-        format::unguard(&mut command);
+    async fn write(&self, command: wire::Command) -> Result<wire::CommandReply, Fault> {
         state::validate(&command).map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
         let (session, recorded) = self.resume(command.session)?;
         let blocked = || wire::CommandReply {
@@ -176,10 +176,11 @@ impl<'a> Forward<'a> {
         let open: Vec<_> = open.map(|(unit, _)| unit.clone()).collect();
         let hash = |unit: &wire::Unit| unit.ops.first().map_or(0, |op| hash_id(&op.id));
         let wire::Command { age_ms, map_epoch, knows_references, .. } = command;
-        let request = |units| {
+        let request = |units: Vec<wire::Unit>| {
+            let map_epoch = map_epoch.max(delete_all::required_epoch(&self.forwarder.watch().map(), &units));
             let command =
                 wire::Command { session, units, age_ms, map_epoch, knows_references, ..Default::default() };
-            Op::Write(wire::Write { command: Some(format::guard(&self.forwarder.watch().map(), command)) })
+            Op::Write(wire::Write { command: Some(command) })
         };
         let units = |answer| match answer {
             Answer::Write(reply) if reply.stale_duplicate => Err(Fault::new(

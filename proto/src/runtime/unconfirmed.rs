@@ -1,7 +1,6 @@
 //! Changes of definitions that every shard must confirm, because a shard with a quorum serves by an old map too.
 //!
-//! From data format 4 the map lists them by subject until the meta leader has every shard's confirmation. Below that,
-//! whoever needs one asks the shards with [`ask_leaders`].
+//! The map lists them by subject until the meta leader has every shard's confirmation.
 //!
 //! The name of a deleted collection cannot be used again until every shard has confirmed the deletion.
 //! Otherwise a shard with an old map could store a write to the new collection in the deleted one.
@@ -10,7 +9,6 @@ use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use crate::exchange::{ForwardError, Forwarder};
-use crate::format::Feature;
 use crate::wire::subscription_call::Call;
 use crate::{ClusterMap, ShardId, wire};
 
@@ -60,10 +58,6 @@ pub async fn ask_leaders(
     map: &ClusterMap,
     deadline: Instant,
 ) -> Result<(), ForwardError> {
-    // Release 0.1 has no such call.
-    if Feature::Subscriptions.check_nodes(map.wire()).is_err() {
-        return Ok(());
-    }
     // A leader confirms its quorum and checks the revision against its map before it finds no such subscription.
     let none = wire::SubscriptionInfo { revision: map.epoch(), ..Default::default() };
     for shards in map.shards().chunks(SHARDS_AT_ONCE_MAX) {

@@ -152,12 +152,10 @@ export function groups({ name }, search, explain) {
   }
   /** @param {string} text */
   function show(text) {
-    /** @type {{ items: { skipped?: Record<string, number | null> }[], warnings?: string[] }} */
+    /** @type {{ items: { skipped?: Record<string, number> }[], warnings?: string[] }} */
     const { items: all, warnings = [] } = JSON.parse(text);
     const notes = columns.map((column, index) => {
-      const counts = all.map(({ skipped }) => skipped?.[index]);
-      if (counts.includes(null)) return warning(`${column} may have skipped values. Older nodes do not count them.`);
-      const total = counts.map((count) => count ?? 0).reduce((sum, count) => sum + count, 0);
+      const total = all.reduce((sum, { skipped }) => sum + (skipped?.[index] ?? 0), 0);
       return total > 0 && warning(`${column} skipped ${plural(total, "value")}, because it takes only numbers.`);
     }).concat(warnings.map((advice) => warning(advice)));
     return [notes.some(Boolean) && div("pad", notes), table("Groups", [...groupBy, ...columns], items(text).map(row))];

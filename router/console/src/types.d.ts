@@ -43,7 +43,6 @@ interface Cluster {
   backup?: { chain: string; cut: number; timeMs: number };
   standby?: Standby;
   erasedThrough?: string;
-  /** Absent while the meta leader runs an older release. */
   conditions?: Condition[];
 }
 

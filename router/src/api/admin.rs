@@ -17,7 +17,7 @@ use std::num::NonZeroU64;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::format::{self, Feature};
+use borough_proto::format;
 use borough_proto::http_api::headers::MERGE_PATCH;
 use borough_proto::http_api::{Collection, CollectionPatch, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
@@ -92,17 +92,6 @@ fn has_quotas(options: &CollectionPatch) -> bool {
     options.max_bytes.is_some() || options.max_partition_bytes.is_some()
 }
 
-/// The newest feature that the request needs, if any.
-fn needed_feature(options: &CollectionPatch) -> Option<Feature> {
-    if matches!(&options.rules, Some(Some(rules)) if !rules.is_empty()) {
-        return Some(Feature::Rules);
-    }
-    let sets_quota = options.max_bytes.flatten().or(options.max_partition_bytes.flatten()).is_some();
-    sets_quota
-        .then_some(Feature::Quotas)
-        .or(matches!(options.changes, Some(Some(_))).then_some(Feature::Changes))
-}
-
 /// `base` with the options. As the catalog expects, quotas and rules are unset to keep them, and 0 or empty to remove them.
 fn with_options(
     base: &wire::CollectionInfo,
@@ -162,7 +151,7 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     };
     let response = finish(call, status, &info, &options, warnings).await?;
     drop(guard);
-    confirm_options(call, existing.as_deref(), &info).await.map(|()| response)
+    confirm_options(call, name).await.map(|()| response)
 }
 
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
@@ -171,7 +160,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     check_rule_changes(&options)?;
     let conditions = Conditions::read(&call.head.headers)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
-    // At older formats the catalog cannot merge options or rules, so this router does, one request at a time.
+    // Below data format 8 the catalog cannot merge rules, so this router does, one request at a time.
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
     check_collection(&conditions, name, true)?;
@@ -183,7 +172,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     let (status, info) = patch_info(call, &current, &options).await?;
     drop(guard);
     let response = finish(call, status, &info, &options, warnings).await?;
-    confirm_options(call, Some(&current), &info).await.map(|()| response)
+    confirm_options(call, name).await.map(|()| response)
 }
 
 fn check_rule_changes(options: &CollectionPatch) -> Result<(), Refusal> {
@@ -233,17 +222,16 @@ async fn doubt_rules(call: &Call<'_>, name: &str, options: &CollectionPatch) -> 
     warnings
 }
 
-/// Checks the default TTL and the rules, and that every node knows the options.
+/// Checks the default TTL and the rules.
 async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -> Result<(), Refusal> {
+    let map = call.map().await?;
     if matches!(options.default_ttl, Some(Some(_))) {
         Box::pin(references::check_default_ttl(call, name)).await?;
     }
-    let Some(needed) = needed_feature(options) else { return Ok(()) };
-    let map = call.map().await?;
     if let Some(rules) = rules_of(options) {
         rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
     }
-    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))
+    Ok(())
 }
 
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
@@ -324,19 +312,14 @@ async fn put_info(
 }
 
 /// A router or a leader that is cut off with a shard would go on writing with the old options.
-async fn confirm_options(
-    call: &Call<'_>,
-    before: Option<&wire::CollectionInfo>,
-    after: &wire::CollectionInfo,
-) -> Result<(), Refusal> {
-    let changed = before.is_some_and(|before| unconfirmed::options_differ(before, after));
-    confirm::changes(call, &unconfirmed::collection(&after.name), changed).await
+async fn confirm_options(call: &Call<'_>, name: &str) -> Result<(), Refusal> {
+    confirm::changes(call, &unconfirmed::collection(name)).await
 }
 
 /// Returns once every shard's leader has the quotas.
 async fn confirm_quotas(call: &Call<'_>, info: &wire::CollectionInfo) -> Result<(), Refusal> {
     let map = call.map().await?;
-    if !map.has(Feature::Quotas) || map.restore_of(info.id).is_some() {
+    if map.restore_of(info.id).is_some() {
         return Ok(());
     }
     super::query::reader(call, &map).confirm_map(info.id).await.map_err(|error| unconfirmed(&error))
@@ -360,8 +343,7 @@ async fn set_changes(
     let change = wire::SetChanges { collection: info.id, images: images.map(Into::into) };
     let reply = call.app.cluster.record_changes(change, call.deadline).await?;
     if !reply.refused.is_empty() {
-        let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
-        return Err(Refusal::new(kind, reply.refused).field("changes"));
+        return Err(Refusal::new(ProblemType::Conflict, reply.refused).field("changes"));
     }
     reached(call, reply.epoch).await?;
     confirm_feeds(call).await
@@ -386,7 +368,7 @@ async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
     }
     seen?;
     drop(guard);
-    confirm::changes(call, &subject, true).await?;
+    confirm::changes(call, &subject).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

@@ -18,13 +18,13 @@ use borough_proto::session::Session;
 use borough_proto::wire::{CollectionInfo, Freshness, Idempotency};
 use borough_proto::write::{self, status::Named};
 pub use borough_proto::write::{check_sort, shard_of};
-use borough_proto::{ShardId, error::Outcome};
+use borough_proto::{ShardId, error::Outcome, format};
 use bytes::Bytes;
 use http::request::Parts;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::app::App;
+use crate::app::{App, unavailable};
 use crate::auth::{Caller, Ids, Right};
 use crate::fair::Client;
 use crate::fair::window::{Ticket, Turn};
@@ -159,8 +159,18 @@ impl<'a> Call<'a> {
     /// The cluster map, waiting for the first one if need be.
     ///
     /// # Errors
-    /// 503 when there is none within the deadline.
+    /// 503 when there is none within the deadline, or while the data format is too old to serve.
     pub async fn map(&self) -> Result<Arc<ClusterMap>, Refusal> {
+        let map = self.map_of_any_format().await?;
+        format::check_served(&map).map_err(|why| unavailable(&why))?;
+        Ok(map)
+    }
+
+    /// [`Self::map`] for the routes that show an operator why the cluster does not serve.
+    ///
+    /// # Errors
+    /// 503 when there is none within the deadline.
+    pub async fn map_of_any_format(&self) -> Result<Arc<ClusterMap>, Refusal> {
         let watch = self.app.forwarder.watch();
         let map = watch.map();
         if !map.shards().is_empty() {

@@ -199,13 +199,7 @@ impl ClusterCalls {
         deadline: Instant,
     ) -> Result<wire::SecurityReply, Refusal> {
         let change = wire::SecurityChange { action: Some(action) };
-        let call =
-            async |channel: FencedChannel| match AccessClient::new(channel).change(change.clone()).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Err(Status::failed_precondition("upgrade all nodes before managing tokens"))
-                }
-                reply => reply,
-            };
+        let call = async |channel: FencedChannel| AccessClient::new(channel).change(change.clone()).await;
         self.call_on(true, deadline, call).await
     }
 

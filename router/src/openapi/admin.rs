@@ -69,8 +69,8 @@ fn upgrade_cluster() {}
 
 /// Change the number of replicas of every shard
 ///
-/// Requests continue meanwhile. Sending it again returns the same operation while that runs. It raises the data format
-/// to 3. 409 means that there are too few nodes, that one is too old, or that another count is being set.
+/// Requests continue meanwhile. Sending it again returns the same operation while that runs. 409 means that there are too
+/// few nodes, or that another count is being set.
 #[utoipa::path(post, path = "/admin/v1/cluster:setReplicas", operation_id = "setReplicas", tag = "admin", params(Timeout),
     request_body(content = SetReplicas, example = json!({"replicas": 3})),
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
@@ -79,8 +79,8 @@ fn set_replicas() {}
 
 /// Convert every node to a storage engine, one at a time
 ///
-/// Requests continue meanwhile. Sending it again returns the same operation while that runs. It raises the data format
-/// to 4. 409 means that a node is too old, down or short of disk space, or that the other engine is being set.
+/// Requests continue meanwhile. Sending it again returns the same operation while that runs. 409 means that a node is
+/// down or short of disk space, or that the other engine is being set.
 #[utoipa::path(post, path = "/admin/v1/cluster:setEngine", operation_id = "setEngine", tag = "admin", params(Timeout),
     request_body(content = SetEngine, example = json!({"engine": "fjall"})),
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
@@ -89,7 +89,7 @@ fn set_engine() {}
 
 /// Have all replicas of a group hash their data at one log index
 ///
-/// For `borough cluster check`. 409 means that the data format is below 4, or that the group lacks a quorum or disk space.
+/// For `borough cluster check`. 409 means that the group lacks a quorum or disk space.
 #[utoipa::path(post, path = "/admin/v1/replicas/{id}:mark", operation_id = "markReplicas", tag = "admin",
     params(("id" = u64, Path, description = "The id of any replica of the group."), Timeout),
     responses((status = 200, description = "The marker is in the log.", body = Marker),
@@ -99,7 +99,7 @@ fn mark_replicas() {}
 /// Remove everything that was deleted before now from the files of all nodes
 ///
 /// Requests continue meanwhile. When the operation is done, the status has its start as `erasedThrough`. During a purge,
-/// this queues one more. It raises the data format to 4, so 409 means that a node is too old or down for that.
+/// this queues one more.
 #[utoipa::path(post, path = "/admin/v1/cluster:purge", operation_id = "purge", tag = "admin", params(Timeout),
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
         (status = 409, response = Problem), CallProblems))]
@@ -108,8 +108,8 @@ fn purge() {}
 /// Set back the stored times that a wrong clock has put in the future
 ///
 /// Requests continue meanwhile, and no expired document returns. With `validateOnly=true` it only returns what it finds.
-/// Sending it again returns the same operation while that runs. It raises the data format to 5. 409 means that the clocks
-/// disagree, that there is nothing to repair, that shards are being split or merged, or that a node is too old or down.
+/// Sending it again returns the same operation while that runs. 409 means that the clocks
+/// disagree, that there is nothing to repair, or that shards are being split or merged.
 #[utoipa::path(post, path = "/admin/v1/cluster:repairTime", operation_id = "repairTime", tag = "admin", params(ValidateOnly, Timeout),
     request_body(content = RepairTime, example = json!({"ttlMaxMs": 3_600_000})),
     responses((status = 200, description = "The plan, with `validateOnly`.", body = TimeRepairPlan),
@@ -120,7 +120,7 @@ fn repair_time() {}
 /// Remove lost nodes, and revive the shards that have no quorum without them
 ///
 /// Acknowledged writes may be lost, and the nodes must never run again. With `validateOnly=true` it changes nothing.
-/// Sending it again returns the progress, and at last the report. It raises the data format to 7. 409 means that one of
+/// Sending it again returns the progress, and at last the report. 409 means that one of
 /// the nodes responds, that no shard needs it, or that a shard would start empty without `allowEmpty`.
 #[utoipa::path(post, path = "/admin/v1/cluster:revive", operation_id = "revive", tag = "admin", params(ValidateOnly, Timeout),
     request_body(content = Revive, example = json!({"nodes": [4, 6]})),

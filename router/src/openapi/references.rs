@@ -29,7 +29,7 @@ fn get_reference() {}
 /// state is `checking` until an operation has found no orphans among the existing documents; on an empty collection, the
 /// response waits for that. Deleting a target needs the right to write every collection that its cascades and unsets can reach.
 ///
-/// From data format 7, an existing reference can get another `onDelete` or `enforceAtOnce`, without a new check. The
+/// An existing reference can get another `onDelete` or `enforceAtOnce`, without a new check. The
 /// response waits until every shard has the change. Any other difference gets 409.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "putReference", tag = "admin",
     params(OfName, OfReference, Timeout),

@@ -70,7 +70,7 @@ fn seek() {}
 /// Queue the dead letters again
 ///
 /// Each letter is deleted in the same atomic step that queues its event, so the call is safe to repeat. Send it again
-/// with `nextPageToken` until there is none. It raises the cluster to data format 3.
+/// with `nextPageToken` until there is none.
 #[utoipa::path(post, path = "/admin/v1/subscriptions/{name}:redrive", operation_id = "redriveSubscription", tag = "subscriptions",
     params(OfSubscription, Timeout),
     request_body(content = RedriveRequest, example = json!({})),

@@ -3,7 +3,6 @@
 use std::fmt::Write as _;
 
 use borough_proto::token::digest;
-use borough_proto::wire::{Consumers, SubscriptionInfo};
 
 use super::{Reply, World};
 use crate::config::{AuthConfig, Config, RateLimitConfig, TokenConfig};
@@ -104,34 +103,6 @@ async fn every_call_needs_its_right() {
             }
             assert_eq!(world.writes(), before, "{what}");
         }
-    }
-    only_a_writer_raises_the_format_with_a_lease_option(&world).await;
-}
-
-async fn only_a_writer_raises_the_format_with_a_lease_option(world: &World) {
-    let delay = r#"{"subscription":"work","ackIds":[],"lease":"0s","delay":"1s"}"#;
-    let unstarted = r#"{"subscription":"work","ackIds":[],"lease":"0s","unstarted":true}"#;
-    // The fake node is too old for a rise, so trying one gets `outdated-node`.
-    for (body, format, name, problem) in [
-        (delay, 2, "reader", Some("urn:borough:problem:forbidden")),
-        (delay, 2, "both", Some("urn:borough:problem:outdated-node")),
-        (delay, 3, "reader", None),
-        (unstarted, 3, "reader", Some("urn:borough:problem:forbidden")),
-        (unstarted, 3, "both", Some("urn:borough:problem:outdated-node")),
-        (unstarted, 4, "reader", None),
-    ] {
-        world.node.map.send_modify(|map| {
-            map.epoch += 1;
-            map.format = format;
-            let (name, collection) = ("work".to_owned(), map.collections[0].id);
-            let consumers = Some(Consumers { names: vec!["reader".to_owned(), "both".to_owned()] });
-            map.subscriptions =
-                vec![SubscriptionInfo { id: 1, name, collection, consumers, ..Default::default() }];
-        });
-        let epoch = world.node.map.borrow().epoch;
-        world.see_epoch(epoch).await;
-        let reply = world.call(name, "POST", "/v1/users:extendLease", body).await;
-        assert_eq!(reply.json()["type"].as_str(), problem, "{name} at format {format}: {reply:?}");
     }
 }
 

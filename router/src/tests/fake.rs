@@ -44,7 +44,7 @@ impl FakeNode {
         let this = Self::default();
         let addr = node::serve(this.clone(), tasks, &CancellationToken::new()).await;
         let map = node::first_map(std::slice::from_ref(&addr), SHARDS, &["users", "posts"]);
-        this.map.send_replace(wire::ClusterMap { format: format::CURRENT, ..map });
+        this.map.send_replace(map);
         (this, addr)
     }
 }

@@ -32,6 +32,27 @@ async fn health_follows_the_cluster_and_the_drain() {
 }
 
 #[tokio::test]
+async fn a_format_too_old_to_serve_leaves_only_the_status() {
+    let world = World::new().await;
+    for (format, status) in [(borough_proto::format::OLDEST - 1, 503), (borough_proto::format::OLDEST, 200)] {
+        world.node.map.send_modify(|map| (map.epoch, map.format) = (map.epoch + 1, format));
+        let epoch = world.node.map.borrow().epoch;
+        world.see_epoch(epoch).await;
+        for path in ["/readyz", "/v1/users", "/admin/v1/collections/users"] {
+            let reply = world.get(path).await;
+            assert_eq!(reply.status, status, "{path}: {reply:?}");
+            if status == 503 {
+                assert_eq!(reply.header("retry-after"), "1", "{path}");
+                assert!(reply.body.contains("has data format 6"), "{path}: {reply:?}");
+            }
+        }
+        for path in ["cluster", "cluster?source=router", "diagnostics", "whoami"] {
+            assert_eq!(world.get(&format!("/admin/v1/{path}")).await.status, 200, "{path}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_control_plane_lists_collections_and_passes_the_status_on() {
     let world = World::new().await;
     assert_eq!(world.get("/admin/v1/cluster").await.body, "{\"clusterId\":\"fake\",\"epoch\":1}");

@@ -113,6 +113,8 @@ impl Direct {
             let detail = format!("timed out waiting for the cluster map from {}", self.seeds.join(", "));
             return Err(Error::refused(&call.operation, ProblemType::Unavailable, detail));
         }
+        borough_proto::format::check_served(&forwarder.watch().map())
+            .map_err(|detail| Error::refused(&call.operation, ProblemType::Unavailable, detail))?;
         let mut pauses = 0;
         while sheds(forwarder.shed_percent(id, call.max_stale.is_some())) {
             let pause = OVERLOAD_PAUSES.pause(pauses);

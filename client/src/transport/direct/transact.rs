@@ -54,7 +54,7 @@ impl Direct {
         let mut way = self.way_to(call, Some(&key.id)).await?;
         let info = way.collection(&key.collection, key.sort.is_some()).await?;
         let unit = ops::write(key, &Action::Delete, rule)
-            .and_then(|write| in_steps::unit(&way.map, &info, write, call.key().as_ref(), request));
+            .and_then(|write| in_steps::unit(&info, write, call.key().as_ref(), request));
         let reply = way
             .write_one(unit.map_err(|problem| call.refused(problem))?)
             .await?

@@ -58,12 +58,7 @@ impl Node {
         let addr = fake::serve(node.clone(), tasks, &CancellationToken::new()).await;
         let map =
             fake::first_map(std::slice::from_ref(&addr), SHARDS, &["users", "posts", "strict", "short"]);
-        node.map.send_replace(wire::ClusterMap {
-            cluster_id: "fuzz".to_owned(),
-            format: format::CURRENT,
-            next_collection: 5,
-            ..map
-        });
+        node.map.send_replace(wire::ClusterMap { cluster_id: "fuzz".to_owned(), next_collection: 5, ..map });
         (node, addr)
     }
 

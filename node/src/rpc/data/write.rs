@@ -29,21 +29,17 @@ pub(super) async fn serve_write(
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    format::unguard(&mut command);
     let checked = check_request(command.encoded_len(), deadline, || state::validate(&command)).await;
     let late =
         |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?.on_behalf_of(room.caller);
-    // See `format::guard`.
+    // See `delete_all::required_epoch`.
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
     }
     check_cascades(&leader.shard.machine.indexes.load(), &mut command)?;
-    if let Some(needed) = format::rise_for(map, leader.id(), &command.units) {
-        Box::pin(raise_format(node, needed, deadline)).await?;
-    }
     if let Some(Action::DeleteAll(all)) =
         command.units.first_mut().and_then(|unit| unit.ops.first_mut()?.action.as_mut())
     {
@@ -323,7 +319,8 @@ mod tests {
         let mut request = DeleteAllRequest::default();
         request.erase = true;
         let (_, erase) = delete_all::unit_with(&new, delete_all::Scope::Known, "a", None, request).unwrap();
-        let sent = format::guard(&new, command(0, vec![erase]));
+        let mut sent = command(0, vec![erase]);
+        sent.map_epoch = delete_all::required_epoch(&new, &sent.units);
         let covers_deleted = async |map: Arc<ClusterMap>| {
             assert!(alone.node.map.offer(Arc::clone(&map)));
             let (shard, deadline) = (alone.shard.clone(), background_deadline());

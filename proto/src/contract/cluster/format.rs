@@ -4,7 +4,7 @@
 //! format, which rises with `borough cluster upgrade` or when a newer feature is first used, and never falls. Until
 //! then an upgrade can be rolled back.
 //!
-//! Code outside this module and `write/rise.rs` names no format. It asks whether a format has the `Feature` that
+//! Code outside this module names no format. It asks whether a format has the `Feature` that
 //! it needs.
 
 mod feature;
@@ -16,10 +16,10 @@ use crate::{ClusterMap, wire};
 pub use feature::Feature;
 pub(crate) use feature::GAINS;
 
-pub use crate::write::rise::{guard, must_rise, rise_for, unguard}; // Released path
-
 /// The newest format that this build supports.
 pub const CURRENT: u32 = V8;
+/// The oldest format at which a cluster serves data. Below it, the nodes first raise the format.
+pub const OLDEST: u32 = V7;
 /// The format of release 0.1, which is assumed wherever no format is recorded.
 pub const FIRST: u32 = 1;
 /// The format of release 0.2.
@@ -48,12 +48,19 @@ pub fn supported_by(version: &str) -> u32 {
     format().unwrap_or(FIRST)
 }
 
-/// Checks that every node supports [`V2`].
+/// Checks that the cluster has reached [`OLDEST`].
 ///
 /// # Errors
-/// A message that names a node that is too old.
-pub fn check_nodes(map: &wire::ClusterMap) -> Result<(), String> {
-    check_nodes_for(map, V2)
+/// A message that says what the cluster waits for.
+pub fn check_served(map: &ClusterMap) -> Result<(), String> {
+    if of(map) >= OLDEST {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster has data format {}, and serves data once its nodes have raised that to {OLDEST}; \
+         `borough doctor` says what they wait for",
+        of(map)
+    ))
 }
 
 /// Checks that every node supports `format`.
@@ -74,15 +81,15 @@ pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String
     }
 }
 
-/// Checks that the cluster can take definitions that need `format`. They raise it to any format before [`V8`].
+/// Checks that the cluster can take definitions that need `format`.
 ///
 /// # Errors
-/// A message that names a node that is too old, or the command that raises the format.
+/// A message that names the command that raises the format.
 pub fn check_definitions(map: &wire::ClusterMap, format: u32) -> Result<(), String> {
-    if format >= V8 && map.format < format {
+    if map.format < format {
         return Err(format!("this needs data format {format}; run `borough cluster upgrade` first"));
     }
-    check_nodes_for(map, format)
+    Ok(())
 }
 
 /// The format that a request to rise to `wanted` asks of this build.

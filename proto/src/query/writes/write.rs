@@ -12,7 +12,6 @@ pub mod delete_all;
 #[doc(hidden)]
 pub mod in_steps;
 mod refusal;
-pub(crate) mod rise;
 pub mod status;
 #[cfg(test)]
 mod tests;
@@ -141,7 +140,7 @@ impl Write {
         {
             update.create_ttl_ms = update.create_ttl_ms.or(ttl_ms).or(info.default_ttl_ms).filter(expires);
         }
-        // A put without a TTL clears the expiry time in every release.
+        // A put without a TTL always clears the expiry time.
         let is_put = matches!(action, Action::Put(_));
         options.no_expiry = !is_put && ttl_ms == Some(TTL_NONE_MS);
         let options = (options != wire::OpOptions::default()).then(|| Box::new(options));

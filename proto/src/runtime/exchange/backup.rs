@@ -10,7 +10,6 @@ use tonic::{Code, Request, Status};
 
 use super::Forwarder;
 use super::leader::{Failure, call_leader};
-use crate::format::Feature;
 use crate::key::hash_id;
 use crate::limits::MESSAGE_BYTES_MAX;
 use crate::secret::Secret;
@@ -97,12 +96,12 @@ impl BackupClient {
         self.map_at(1).await
     }
 
-    /// The cluster's time, in milliseconds since the Unix epoch. `None` from a node before release 0.5.
+    /// The cluster's time, in milliseconds since the Unix epoch.
     ///
     /// # Errors
     /// [`BackupError`].
-    pub async fn time_ms(&self) -> Result<Option<u64>, BackupError> {
-        Ok(Some(self.call(None, Call::Time(true)).await?.number).filter(|&time_ms| time_ms > 0))
+    pub async fn time_ms(&self) -> Result<u64, BackupError> {
+        Ok(self.call(None, Call::Time(true)).await?.number)
     }
 
     async fn map_at(&self, epoch: u64) -> Result<Arc<ClusterMap>, BackupError> {
@@ -113,7 +112,9 @@ impl BackupClient {
             }
             watch.refresh();
         }
-        Ok(watch.map())
+        let map = watch.map();
+        crate::format::check_served(&map).map_err(BackupError::Unavailable)?;
+        Ok(map)
     }
 
     async fn change(
@@ -179,9 +180,6 @@ impl BackupClient {
         call: &Call,
     ) -> Result<Result<wire::BackupReply, BackupError>, Failure> {
         let (map, (first, last)) = (self.forwarder.watch().map(), hashes.unwrap_or_default());
-        if let Err(reason) = Feature::Backups.check_nodes(map.wire()) {
-            return Ok(Err(BackupError::Refused(reason)));
-        }
         let shard = hashes.and_then(|_| map.shard_of_hash(first));
         if shard.is_some_and(|info| info.last < last) {
             return Ok(Err(BackupError::Split));

@@ -1,7 +1,7 @@
 //! Tells apart a node's refusals that share a gRPC code, so that callers need not read the message.
 
+use tonic::Status;
 use tonic::metadata::MetadataValue;
-use tonic::{Code, Status};
 
 const KEY: &str = "borough-cause";
 
@@ -31,18 +31,7 @@ impl Cause {
 
     /// Whether `status` has this cause.
     pub fn explains(self, status: &Status) -> bool {
-        status.metadata().get(KEY).map_or_else(|| self.is_in_words(status), |name| name == self.name())
-    }
-
-    /// Nodes before release 0.6 send only these words, and callers of those releases still read them.
-    fn is_in_words(self, status: &Status) -> bool {
-        match self {
-            // The quote ends the subject of the caller's certificate.
-            Self::CallerRevoked => {
-                status.code() == Code::Unauthenticated && status.message().ends_with("\" was revoked")
-            }
-            Self::CertificateInUse => status.message().contains("uses this certificate"),
-        }
+        status.metadata().get(KEY).is_some_and(|name| name == self.name())
     }
 }
 
@@ -51,13 +40,10 @@ mod tests {
     use super::{Cause, Status};
 
     #[test]
-    fn the_mark_decides_and_words_count_only_without_it() {
+    fn only_the_mark_decides() {
         let revoked = || Status::unauthenticated(r#"the certificate "backup" was revoked"#);
-        assert!(Cause::CallerRevoked.explains(&revoked()));
+        assert!(!Cause::CallerRevoked.explains(&revoked()));
         assert!(!Cause::CallerRevoked.explains(&Cause::CertificateInUse.mark(revoked())));
-        assert!(
-            !Cause::CallerRevoked.explains(&Status::unauthenticated("the node's certificate was revoked"))
-        );
 
         let reworded = Cause::CertificateInUse.mark(Status::failed_precondition("node 2 presents it"));
         let received = Status::from_header_map(reworded.into_http::<()>().headers()).unwrap();

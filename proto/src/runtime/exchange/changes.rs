@@ -10,7 +10,6 @@ use super::leader::{Failure, call_leader};
 use super::memory::{Credit, PAGE_EXCESS_BYTES, Rule, page_bytes};
 use super::{ForwardError, Forwarder, Why};
 use crate::error::Outcome;
-use crate::format::Feature;
 use crate::positions::{HashRange, Positions};
 use crate::wire::changes_reply::Result as Reply;
 use crate::wire::changes_request::Call;
@@ -262,9 +261,6 @@ impl Forwarder {
         deadline: Instant,
     ) -> Result<(HashRange, Reply), Failure> {
         let (map, unknown) = (self.watch.map(), || Failure::NoReply("not in the cluster map".to_owned()));
-        if let Err(detail) = Feature::Changes.check_nodes(map.wire()) {
-            return Ok((range, Reply::Fault(Fault::new(FaultCode::OutdatedNode, detail))));
-        }
         let info = map.shard_of_hash(range.first).ok_or_else(unknown)?;
         let range = HashRange { last: range.last.min(info.last), ..range };
         let call = call(range);

@@ -19,7 +19,8 @@ use crate::cluster_map::ClusterMap;
 use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
-use crate::{format, idempotency, units};
+use crate::write::delete_all;
+use crate::{idempotency, units};
 
 mod kept;
 mod many;
@@ -91,7 +92,7 @@ pub enum Why {
     Forgotten,
     /// A collection is being restored.
     Restoring,
-    /// The request needs a newer version on the node that `detail` names.
+    /// A process is too old for the request, or for a definition that it meets.
     OutdatedNode,
     /// Transactions kept a document locked.
     Contended,
@@ -284,9 +285,6 @@ impl Forwarder {
         let ticket = self.sessions.begin(shard);
         let mut tries = Tries::new(self, shard, false, deadline);
         tries.writes = true;
-        if let Err(detail) = self.check_format(shard, &units) {
-            return Err(tries.error(Why::OutdatedNode, &detail));
-        }
         let (count, kept) = (units.len(), kept::Kept::new(units));
         tries.patience_factor = kept.patience_factor();
         let first_sent = OnceLock::new();
@@ -296,14 +294,14 @@ impl Forwarder {
         };
         let command = || {
             let (session, units) = (Some(ticket.session()), kept.units());
-            let command = wire::Command {
+            wire::Command {
                 age_ms: age_ms(),
+                map_epoch: delete_all::required_epoch(self.watch.topology().map(), &units),
                 session,
                 units,
                 knows_references: true,
                 ..Default::default()
-            };
-            format::guard(self.watch.topology().map(), command)
+            }
         };
         let reply = tries.send(|| data_request::Op::Write(wire::Write { command: Some(command()) })).await?;
         match reply.result {
@@ -324,16 +322,6 @@ impl Forwarder {
         }
     }
 
-    /// An old leader could not explain why it refuses a newer feature, so the sender checks too.
-    fn check_format(&self, shard: ShardId, units: &[wire::Unit]) -> Result<(), String> {
-        let topology = self.watch.topology();
-        let map = topology.map();
-        format::rise_for(map, shard, units)
-            .map_or(Ok(()), |needed| format::check_nodes_for(map.wire(), needed))
-    }
-}
-
-impl Forwarder {
     /// Claims a caller's key for one request in `shard`, the shard of the key itself; the answer has the first claim's
     /// note. The caller must look whether it says `KEY_REUSED`.
     ///
@@ -346,27 +334,10 @@ impl Forwarder {
         key: wire::Idempotency,
         deadline: Instant,
     ) -> Result<Answer<wire::UnitReply>, ForwardError> {
-        let noted = key.note.is_some();
         let claimed = self.write(shard, vec![idempotency::claim(collection, key)], deadline).await;
         let Answer { mut body, shard, node, epoch, index, successors, attempts } =
             claimed.map_err(nothing_applied)?;
         let unit = body.units.pop().unwrap_or_default();
-        let reused = unit.ops.iter().any(|op| op.status() == wire::OpStatus::KeyReused);
-        if noted && !reused && unit.note.is_none() {
-            // A node of an earlier build dropped it; without it a retry would be another request.
-            let detail =
-                "the shard's leader runs an older version that cannot store this idempotency key".to_owned();
-            let (why, outcome, retry_after) = (Why::Unavailable, Outcome::NotApplied, None);
-            return Err(ForwardError {
-                shard,
-                node: Some(node),
-                why,
-                outcome,
-                detail,
-                retry_after,
-                attempts,
-            });
-        }
         Ok(Answer { body: unit, shard, node, epoch, index, successors, attempts })
     }
 }

@@ -19,7 +19,7 @@ use super::channel::ChannelSettings;
 use super::forward::{ForwardSettings, Forwarder};
 use super::mux::Limits;
 use super::pool::{Caller, PoolSettings};
-use crate::{key, wire};
+use crate::{format, key, wire};
 
 pub(super) use fake::Act;
 

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::format::Feature;
 use borough_proto::unconfirmed;
 
 use crate::api::call::Call;
@@ -15,22 +14,15 @@ pub fn is_pending(call: &Call<'_>, subject: &str) -> bool {
     call.app.forwarder.watch().map().wire().unconfirmed.iter().any(|change| change.subject == subject)
 }
 
-/// Waits for the changes of `subject` in this router's map. Below data format 4 it lists none, and the shards are asked
-/// if this request has `changed` something.
+/// Waits for the changes of `subject` in this router's map.
 ///
 /// # Errors
 /// 504 with the outcome `applied`.
-pub async fn changes(call: &Call<'_>, subject: &str, changed: bool) -> Result<(), Refusal> {
-    let map = call.map().await?;
-    let is_confirmed = if changed && !map.has(Feature::ConfirmedChanges) {
-        unconfirmed::ask_leaders(&call.app.forwarder, &map, call.deadline).await.is_ok()
-    } else {
-        wait(call, |own| own == subject).await
-    };
-    if is_confirmed { Ok(()) } else { Err(overdue(subject)) }
+pub async fn changes(call: &Call<'_>, subject: &str) -> Result<(), Refusal> {
+    if wait(call, |own| own == subject).await { Ok(()) } else { Err(overdue(subject)) }
 }
 
-/// [`changes`] for many subjects, from data format 4.
+/// [`changes`] for many subjects.
 pub(super) async fn all_changes(call: &Call<'_>, subjects: &BTreeSet<String>) -> Result<(), Refusal> {
     let is_confirmed = wait(call, |own| subjects.contains(own)).await;
     if is_confirmed { Ok(()) } else { Err(overdue("the definitions")) }

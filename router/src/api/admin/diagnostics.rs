@@ -25,7 +25,7 @@ pub(super) async fn ask_all<T, F: Future<Output = Option<T>>>(
     ask: impl Fn(FencedChannel) -> F,
 ) -> Result<(BTreeMap<u64, T>, Vec<u64>), Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
-    let map = call.map().await?;
+    let map = call.map_of_any_format().await?;
     let deadline = call.deadline.min(Instant::now() + NODE_TIMEOUT);
     let mut ids: Vec<u64> = map
         .nodes()
@@ -96,7 +96,7 @@ pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     let mut report = Diagnostics::default();
     report.router_version = env!("CARGO_PKG_VERSION").to_owned();
     report.router_build = recorder::build();
-    report.data_format = Some(format::of(&*call.map().await?));
+    report.data_format = Some(format::of(&*call.map_of_any_format().await?));
     report.router_tls = recorder::exposure();
     report.router_clock_ms = Some(borough_proto::token::now_ms());
     (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);

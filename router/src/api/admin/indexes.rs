@@ -53,7 +53,7 @@ pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal
 /// Shows, creates or deletes one index.
 ///
 /// # Errors
-/// 400, 404, 409 (another definition, or an outdated node), 503, 504.
+/// 400, 404, 409 (another definition, or the data format), 503, 504.
 pub async fn one(
     call: &Call<'_>,
     body: &mut Body,
@@ -74,14 +74,13 @@ pub async fn one(
 
 pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response, Refusal> {
     let (subject, found) = (unconfirmed::index(&named.info.name, named.name), find(call, named).await);
-    let has_claims = found.as_ref().is_ok_and(wire::IndexInfo::has_claims);
     match found {
         Ok(index) => drop(change(call, index, true).await?),
         // A repeated request waits for the deletion that the first one began.
         Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
         Err(refusal) => return Err(refusal),
     }
-    confirm::changes(call, &subject, has_claims).await?;
+    confirm::changes(call, &subject).await?;
     // The index refuses writes until a shard drops it, which its leader does before it answers. An unavailable shard
     // fails nothing, because it drops the index when it returns.
     let map = call.map().await?;
@@ -148,7 +147,7 @@ pub(super) async fn prepare(
     let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
     definition::validate(&wanted, &map.around(&wanted))?;
-    // An older meta leader would drop the options that it does not know.
+    // A meta leader of release 0.7 would drop the options that it does not know.
     format::check_definitions(map.wire(), wanted.format())
         .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let is_new = known(call, named).is_none();

@@ -3,7 +3,6 @@
 use axum::response::Response;
 use borough_proto::NodeId;
 use borough_proto::error::ProblemType;
-use borough_proto::format::Feature;
 use borough_proto::replicas::Marker;
 use borough_proto::wire::{self, markers_client::MarkersClient};
 use futures::StreamExt as _;
@@ -20,7 +19,7 @@ use crate::http::refusal::Refusal;
 /// Asks every replica in the group of replica `id`. Only the leader appends a marker.
 ///
 /// # Errors
-/// 404; 409 below data format 4, or if no replica has appended one.
+/// 404; 409 if no replica has appended one.
 pub async fn mark(call: &Call<'_>, id: u64) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
@@ -29,9 +28,6 @@ pub async fn mark(call: &Call<'_>, id: u64) -> Result<Response, Refusal> {
     let group = map.shards().iter().chain(map.meta()).find(has_it);
     let group =
         group.ok_or_else(|| Refusal::new(ProblemType::NotFound, format!("there is no replica {id}")))?;
-    if !map.has(Feature::SummedHashes) {
-        return Err(Refusal::new(ProblemType::Conflict, "this needs data format 4"));
-    }
     let mut calls = FuturesUnordered::new();
     for replica in &group.replicas {
         let Some(channel) = call.app.forwarder.pool().unary_channel(NodeId(replica.node)) else { continue };

@@ -3,7 +3,7 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format::{self, Feature};
+use borough_proto::format;
 use borough_proto::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOST_NODES_MAX, REPLICAS_MAX};
 use borough_proto::wire::{self, Control, operate_request::Call as Request};
@@ -60,9 +60,6 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
     check_post(&call.head.headers)?;
     let removes = matches!(change, NodeChange::Remove);
     let force = Query::parse(call.head.uri.query(), if removes { &[Param::Force] } else { &[] })?.force;
-    if force {
-        check_nodes(call, Feature::ForcedRemoval.format()).await?;
-    }
     let request = match change {
         NodeChange::Drain => Request::Drain(id),
         NodeChange::Undrain => Request::Undrain(id),
@@ -81,16 +78,13 @@ pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result
 pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let force = Query::parse(call.head.uri.query(), if merge { &[] } else { &[Param::Force] })?.force;
-    Feature::Resharding
-        .check_nodes(call.map().await?.wire())
-        .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     started(ask(call, Request::Reshard(wire::StartReshard { shard, merge, force })).await?)
 }
 
 /// `POST /admin/v1/cluster:setReplicas`: the operation that was started, or is under way for the same count.
 ///
 /// # Errors
-/// 400; 409 when there are too few nodes, one is too old, or another count is being set; 503, 504.
+/// 400; 409 when there are too few nodes or another count is being set; 503, 504.
 pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
@@ -99,7 +93,6 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
         let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
     }
-    check_nodes(call, Feature::SetReplicas.format()).await?;
     let reply = ask(call, Request::SetReplicas(replicas)).await?;
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
@@ -110,12 +103,11 @@ pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, 
 /// `POST /admin/v1/cluster:setEngine`: the operation that was started, or is under way for the same engine.
 ///
 /// # Errors
-/// 400; 409 when a node is too old, down or short of disk space, or the other engine is being set; 503, 504.
+/// 400; 409 when a node is down or short of disk space, or the other engine is being set; 503, 504.
 pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
     let SetEngine { engine, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
-    check_nodes(call, Feature::ClusterEngine.format()).await?;
     let reply = ask(call, Request::SetEngine(wire::StorageEngine::from(engine).into())).await?;
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
@@ -126,23 +118,21 @@ pub async fn set_engine(call: &Call<'_>, body: &mut Body) -> Result<Response, Re
 /// `POST /admin/v1/cluster:purge`: the operation that covers everything deleted before the request.
 ///
 /// # Errors
-/// 409 when the data format cannot rise to 4; 503, 504.
+/// 503, 504.
 pub async fn purge(call: &Call<'_>) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
-    raise_format(call, Feature::Purge.format()).await?;
     started(ask(call, Request::Purge(true)).await?)
 }
 
 /// `POST /admin/v1/cluster:repairTime`: the plan, or the operation that was started or is under way.
 ///
 /// # Errors
-/// 400; 409 when the clocks disagree, there is nothing to repair or the data format cannot rise to 5; 503, 504.
+/// 400; 409 when the clocks disagree or there is nothing to repair; 503, 504.
 pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
     let RepairTime { ttl_max_ms, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
-    check_nodes(call, Feature::TimeRepair.format()).await?;
     let request =
         wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };
     let reply = ask(call, Request::RepairTime(request)).await?;
@@ -165,7 +155,6 @@ pub async fn revive(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusa
         let detail = format!("nodes: must have 1 to {LOST_NODES_MAX} ids");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("nodes"));
     }
-    check_nodes_except(call, Feature::Revival.format(), &nodes).await?;
     let request = wire::ReviveRequest { nodes, allow_empty, validate_only, forwarded: false };
     let reply = call.app.cluster.revive(request, call.deadline).await?;
     reached(call, reply.epoch).await?;
@@ -179,39 +168,19 @@ pub async fn revive(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusa
 pub async fn upgrade(call: &Call<'_>) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     Query::parse(call.head.uri.query(), &[])?;
-    let mut upgrade = FormatUpgrade::default();
-    upgrade.previous_format = raise_format(call, format::CURRENT).await?;
-    upgrade.format = format::of(&*call.map().await?);
-    Ok(json_value(StatusCode::OK, &upgrade))
-}
-
-/// Raises the data format to `wanted` if it is lower, and returns what it was.
-pub async fn raise_format(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
-    let previous = check_nodes(call, wanted).await?;
-    if previous < wanted {
-        reached(call, ask(call, Request::RaiseFormat(wanted)).await?.epoch).await?;
-    }
-    Ok(previous)
-}
-
-/// Checks that every node supports the format `wanted`, and returns the cluster's format. An old node does not know
-/// the calls that need it, so it could not say why it refuses them.
-async fn check_nodes(call: &Call<'_>, wanted: u32) -> Result<u32, Refusal> {
-    check_nodes_except(call, wanted, &[]).await
-}
-
-async fn check_nodes_except(call: &Call<'_>, wanted: u32, lost: &[u64]) -> Result<u32, Refusal> {
-    if format::of(&*call.map().await?) < wanted {
+    if format::of(&*call.map_of_any_format().await?) < format::CURRENT {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
-    let map = call.map().await?;
-    let nodes = map.nodes().iter().filter(|info| !lost.contains(&info.id)).cloned().collect();
-    format::check_nodes_for(
-        &wire::ClusterMap { format: map.wire().format, nodes, ..Default::default() },
-        wanted,
-    )
-    .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
-    Ok(format::of(&map))
+    let (map, mut upgrade) = (call.map_of_any_format().await?, FormatUpgrade::default());
+    upgrade.previous_format = format::of(&map);
+    if upgrade.previous_format < format::CURRENT {
+        // An older meta leader would raise the format only to its own, and report success.
+        format::check_nodes_for(map.wire(), format::CURRENT)
+            .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
+        reached(call, ask(call, Request::RaiseFormat(format::CURRENT)).await?.epoch).await?;
+    }
+    upgrade.format = format::of(&call.app.forwarder.watch().map());
+    Ok(json_value(StatusCode::OK, &upgrade))
 }
 
 async fn ask(call: &Call<'_>, request: Request) -> Result<wire::OperateReply, Refusal> {

@@ -34,7 +34,7 @@ pub async fn list(call: &Call<'_>, collection: &str) -> Result<Response, Refusal
 /// Shows, creates, changes or deletes one reference.
 ///
 /// # Errors
-/// 400, 404, 409 (another definition, a restore, or an outdated node), 503, 504.
+/// 400, 404, 409 (another definition, a restore, or the data format), 503, 504.
 pub async fn one(
     call: &Call<'_>,
     body: &mut Body,
@@ -61,17 +61,8 @@ async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Respo
     let written: ReferenceDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
     let (wanted, warnings) = Box::pin(prepare(call, named, &written)).await?;
     let (map, source, before) = (call.map().await?, named.info, indexes::known(call, named));
-    let is_revision = before
-        .as_ref()
-        .is_some_and(|before| before.reference != wanted.reference && before.checks_like(&wanted));
-    let (mut reply, found) = indexes::create(call, &map, named, wanted).await.map_err(|refusal| {
-        if is_revision && refusal.status() == 409 && !map.has(Feature::LastingReferences) {
-            refusal.detail("after `borough cluster upgrade`, onDelete can change in place")
-        } else {
-            refusal
-        }
-    })?;
-    confirm::changes(call, &unconfirmed::reference(&source.name, named.name), false).await?;
+    let (mut reply, found) = indexes::create(call, &map, named, wanted).await?;
+    confirm::changes(call, &unconfirmed::reference(&source.name, named.name)).await?;
     // A change in place starts no operation.
     reply.changed &= before.is_none_or(|before| before.id != found.id);
     let mut shown = found.shown_reference(call.app.forwarder.watch().map().wire());
@@ -94,22 +85,10 @@ pub(super) async fn prepare(
     let (map, source) = (call.map().await?, named.info);
     let mut wanted = IndexInfo::of_reference(named.name, written, source, &target);
     let before = indexes::known(call, named);
-    // The default neither changes a stored reference nor raises the data format.
-    wanted.enforce_at_once |= written.enforce_at_once.is_none()
-        && written.on_delete.is_some()
-        && before.is_none()
-        && map.has(Feature::LastingReferences);
+    // The default changes no stored reference.
+    wanted.enforce_at_once |=
+        written.enforce_at_once.is_none() && written.on_delete.is_some() && before.is_none();
     definition::check_reference(&map.around(&wanted), &wanted)?;
-    // All nodes must know the feature. An older meta leader would take a reference for an index, or drop the options
-    // that it does not know.
-    let needed = if wanted.enforce_at_once {
-        Feature::LastingReferences
-    } else if wanted.refers_through_array() {
-        Feature::ReferenceArrays
-    } else {
-        Feature::References
-    };
-    needed.check_nodes(map.wire()).map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     // The check could end before all documents are installed. A standby has a refusal of its own.
     if map.restore_of(source.id).is_some() && map.standby().is_none() {
         let detail =

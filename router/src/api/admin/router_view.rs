@@ -21,7 +21,7 @@ const CONNECT_POLL: Duration = Duration::from_millis(20);
 /// # Errors
 /// 503 if the router has never received a map.
 pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
-    let map = call.map().await?;
+    let map = call.map_of_any_format().await?;
     let up = reachable(call, map.nodes()).await;
     let members = map.nodes().iter().filter(|node| node.state() == NodeState::Member).count();
     let replication_factor = map.wire().replication_factor;

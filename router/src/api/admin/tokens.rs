@@ -1,11 +1,9 @@
 //! Catalog tokens, `whoami`, and the calls that turn authentication on.
 
-use std::time::Duration;
-
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format::{self, Feature};
+use borough_proto::format;
 use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::security_change::Action;
@@ -13,7 +11,6 @@ use borough_proto::{token, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
-use super::operations::raise_format;
 use super::reached;
 use crate::api::call::Call;
 use crate::api::preconditions::{check_post, check_unversioned};
@@ -23,9 +20,6 @@ use crate::http::path::Target;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 use crate::routes::Spec;
-
-/// How long `whoami` waits for news of the data format.
-const FORMAT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// `GET` and `POST` of `/admin/v1/tokens`.
 ///
@@ -42,7 +36,7 @@ pub async fn all(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> 
 
 pub(super) async fn listed(call: &Call<'_>) -> Result<TokenList, Refusal> {
     let mut list = TokenList::default();
-    list.items.extend(call.map().await?.security().tokens.iter().map(Token::from));
+    list.items.extend(call.map_of_any_format().await?.security().tokens.iter().map(Token::from));
     let auth = call.app.security.auth.load();
     list.items
         .extend(auth.config.tokens.iter().map(|token| Token::from_file(token.name.clone(), token.grant())));
@@ -58,11 +52,6 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
         .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;
     not_in_file(call, &info.name)?;
     reauthorize(call).await?;
-    if token::has_narrow_right(&info) {
-        raise_format(call, Feature::NarrowRights.format())
-            .await
-            .map_err(|refusal| refusal.field("rights"))?;
-    }
     let created = CreatedToken::new(Token::from(&info), secret);
     let reply = call.app.cluster.change_security(Action::CreateToken(info), call.deadline).await?;
     // The secret cannot be shown again, so it is returned even if this router's map lags.
@@ -155,14 +144,8 @@ pub async fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     shown.rights = rights.map(|right| right.name().to_owned()).collect();
     shown.grants.clone_from(&principal.grants);
     shown.tokens_required = call.app.requires_tokens();
-    shown.guarded = call.app.forwarder.watch().map().security().guarded;
-    let known =
-        || Some(call.app.forwarder.watch().map()).filter(|map| map.epoch() > 0).map(|map| format::of(&map));
-    if known().is_some_and(|format| format < format::CURRENT) {
-        // The caller's last write may have raised it on a node. Without a quorum, the old value is still right.
-        let _ =
-            call.app.catalog.catch_up(call.arrived, call.deadline.min(call.arrived + FORMAT_WAIT_MAX)).await;
-    }
-    shown.data_format = known();
+    let map = call.app.forwarder.watch().map();
+    shown.guarded = map.security().guarded;
+    shown.data_format = (map.epoch() > 0).then(|| format::of(&map));
     Ok(json_value(StatusCode::OK, &shown))
 }

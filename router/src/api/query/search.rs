@@ -38,7 +38,6 @@ pub async fn query(
         match preference.trim() {
             "any-order" => request.any_order = true,
             "deletion" => request.deletes = true,
-            // Older routers ignore a preference, but refuse an unknown member.
             "handling=strict" => request.strict = request.strict.or(Some(true)),
             other => {
                 let paths = other.strip_prefix("changes=").into_iter().flat_map(|list| list.split('&'));

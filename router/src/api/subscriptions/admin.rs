@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{
     Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, TOKEN_PREFIX, WhenFull,
     WhenIdle, format_time, parse_time,
@@ -26,7 +25,6 @@ use tokio::time::Instant;
 
 use super::{duration_ms, find, invalid, not_found, peek, read_body};
 use crate::api::admin::confirm;
-use crate::api::admin::operations::raise_format;
 use crate::api::admin::reached;
 use crate::api::call::Call;
 use crate::http::answer::{empty, json_value};
@@ -65,7 +63,7 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
                 Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
                 Err(refusal) => return Err(refusal),
             }
-            confirm::changes(call, &subject, true).await?;
+            confirm::changes(call, &subject).await?;
             Ok(empty(StatusCode::NO_CONTENT))
         }
         _ => Err(Refusal::method("GET, HEAD, PUT, DELETE", "subscriptions do not support this method")),
@@ -81,12 +79,9 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
     if wanted.refuse_when_full && options.when_idle == Some(Some(WhenIdle::Drop)) {
         return Err(invalid("whenIdle", IDLE_DROP_RULE));
     }
-    // Dropping events when full is no consent to dropping them when idle. A default must not raise the data format.
+    // Dropping events when full is no consent to dropping them when idle.
     let map = call.map().await?;
-    if !wanted.refuse_when_full
-        && map.has(Feature::KeptWhenIdle)
-        && !map.subscription(name).is_some_and(SubscriptionInfo::drops_when_idle)
-    {
+    if !wanted.refuse_when_full && !map.subscription(name).is_some_and(SubscriptionInfo::drops_when_idle) {
         wanted.keep_when_idle.get_or_insert(true);
     }
     let created = change(call, name, Action::Put(wanted)).await?;
@@ -220,27 +215,10 @@ async fn change(call: &Call<'_>, name: &str, action: Action) -> Result<bool, Ref
     {
         return Err(invalid(header.as_str(), "is not supported: subscriptions have no ETags"));
     }
-    if let Action::Put(info) = &action
-        && (info.keep_when_idle() || info.names_consumers() || info.delays_jobs())
-    {
-        let (field, feature) = if info.keep_when_idle() {
-            ("whenIdle", Feature::KeptWhenIdle)
-        } else if info.names_consumers() {
-            ("consumers", Feature::Consumers)
-        } else {
-            ("notBefore", Feature::Delays)
-        };
-        // The catalog would raise it too, but an old node on the way there would drop the option and report success.
-        raise_format(call, feature.format()).await.map_err(|refusal| refusal.field(field))?;
-    }
-    Feature::Subscriptions
-        .check_nodes(call.map().await?.wire())
-        .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let change = wire::SubscriptionChange { name: name.to_owned(), action: Some(action) };
     let reply = call.app.cluster.change_subscription(change, call.deadline).await?;
     if !reply.refused.is_empty() {
-        let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
-        return Err(Refusal::new(kind, reply.refused));
+        return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
     reached(call, reply.epoch).await?;
     Ok(reply.changed)

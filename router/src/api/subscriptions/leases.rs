@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use borough_proto::error::{Problem, ProblemType};
-use borough_proto::format::Feature;
 use borough_proto::http_api::{
     AcknowledgeRequest, ExtendLeaseRequest, LeaseStatus, LeaseStatusList, format_time,
 };
@@ -16,9 +15,7 @@ use futures::future::join_all;
 use http::StatusCode;
 
 use super::{duration_ms, find_for_worker, invalid};
-use crate::api::admin::operations::raise_format;
 use crate::api::call::Call;
-use crate::auth::{Ids, Right};
 use crate::http::answer::json_value;
 use crate::http::refusal::Refusal;
 
@@ -39,40 +36,13 @@ pub(super) async fn extend(
     let lease_ms = duration_ms("lease", &request.lease, LEASE_MAX)?;
     let delay_ms = request.delay.map(|delay| duration_ms("delay", &delay, LEASE_MAX)).transpose()?;
     let unstarted = request.unstarted;
-    // The newest option that the request uses, and its feature.
-    let option = if unstarted {
-        Some(("unstarted", Feature::Unstarted))
-    } else {
-        delay_ms.map(|_| ("delay", Feature::Delays))
-    };
-    if let Some((field, _)) = option.filter(|_| lease_ms > 0) {
+    let option = if unstarted { Some("unstarted") } else { delay_ms.map(|_| "delay") };
+    if let Some(field) = option.filter(|_| lease_ms > 0) {
         return Err(invalid(field, "gives the events back, so it needs \"lease\": \"0s\""));
     }
     let info = find_for_worker(call, collection, &request.subscription).await?;
-    if let Some((field, feature)) = option {
-        Box::pin(allow_option(call, field, feature)).await.map_err(|refusal| refusal.field(field))?;
-    }
     let change = wire::UpdateLeases { leases: Vec::new(), extend_ms: Some(lease_ms), delay_ms, unstarted };
     update(call, &info, &request.ack_ids, change).await
-}
-
-/// Older nodes would ignore the option, so the format must rise first. That ends rollback, so the right to read
-/// is not enough to cause it.
-async fn allow_option(call: &Call<'_>, field: &str, feature: Feature) -> Result<(), Refusal> {
-    let needed = feature.format();
-    let may = |right: Right| call.caller.may(right, None, Ids::InBody);
-    let Err(denied) = may(Right::Admin).or_else(|_| may(Right::Write)) else {
-        return raise_format(call, needed).await.map(drop);
-    };
-    if !call.map().await?.has(feature) {
-        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
-    }
-    if call.map().await?.has(feature) {
-        return Ok(());
-    }
-    Err(call.app.deny(call.head, call.caller, denied).reworded(&format!(
-        "{field:?} needs data format {needed}, which a token that only reads cannot turn on; run `borough cluster upgrade`"
-    )))
 }
 
 /// Makes `change`, which has no leases yet, to those of `ack_ids`.

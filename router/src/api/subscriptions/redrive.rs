@@ -6,7 +6,6 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::ShardId;
 use borough_proto::error::ProblemType;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{RedriveRequest, RedriveResult};
 use borough_proto::key::hash_id;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
@@ -14,7 +13,6 @@ use http::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use super::{find, read_body};
-use crate::api::admin::operations::raise_format;
 use crate::api::call::Call;
 use crate::api::query::page_token::Place;
 use crate::http::answer::json_value;
@@ -36,7 +34,6 @@ pub async fn redrive(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Res
     }
     let fingerprint = info.id.rotate_left(32) ^ u64::from(info.dead_letters);
     let start = request.page_token.map_or(Ok(Place::START), |token| Place::decode(&token, fingerprint))?;
-    raise_format(call, Feature::Redrive.format()).await?;
     let until = call.arrived + (call.deadline - call.arrived) / 4;
     let mut result = RedriveResult::default();
     let mut next = step(call, &info, start, &mut result).await?;

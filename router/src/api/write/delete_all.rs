@@ -4,7 +4,6 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{DeleteAllRequest, DeleteInStepsRequest};
 use borough_proto::write::delete_all::{self, Scope};
 use borough_proto::write::status::Named;
@@ -96,11 +95,7 @@ pub async fn delete_in_steps(
     let request = if text.is_empty() { DeleteInStepsRequest::default() } else { call.parse(&text).await? };
     let mut write = Write::new(id.to_owned(), sort.map(str::to_owned), Change::Delete)?;
     write.precondition = conditions.precondition();
-    if !call.map().await?.has(Feature::DeletionInSteps) {
-        // The cluster may just have been upgraded.
-        call.app.catalog.catch_up(call.arrived, call.deadline).await?;
-    }
-    let unit = in_steps::unit(&*call.map().await?, &info, write, call.key()?.as_ref(), request)?;
+    let unit = in_steps::unit(&info, write, call.key()?.as_ref(), request)?;
     let named = Named::new(&info.name, id, sort);
     let Sent { reply, trace, .. } = send(call, unit, &named).await?;
     let step = in_steps::conclude(&call.app.forwarder.watch().map(), named, &reply);

@@ -5,7 +5,7 @@
 //! condition that nobody has changed it.
 
 use borough_proto::error::Outcome;
-use borough_proto::exchange::{Answer, ForwardError, Why};
+use borough_proto::exchange::{Answer, ForwardError};
 use borough_proto::limits::BATCH_ITEMS_MAX;
 use borough_proto::wire::{self, OpStatus};
 
@@ -19,14 +19,7 @@ pub async fn write<F: Future<Output = Sent>>(
     let timed =
         units.iter().enumerate().filter(|(_, unit)| unit.ops.iter().any(|op| op.expires_ms.is_some()));
     let mut timed: Vec<_> = timed.map(|(position, unit)| (position, unit.clone())).collect();
-    let mut answer = send(units).await.map_err(|mut error| {
-        // The router has validated the writes, so this is most likely a leader of release 0.1.
-        if error.why == Why::Invalid && !timed.is_empty() {
-            error.detail +=
-                "; if the shard's leader is too old to restore expiry times, upgrade all nodes first";
-        }
-        error
-    })?;
+    let mut answer = send(units).await?;
     loop {
         timed.retain_mut(|(position, unit)| {
             reply_at(&mut answer, *position).is_some_and(|reply| prepare_correction(unit, reply))

@@ -1,11 +1,11 @@
 //! Updates, the options of operations and the deletion of partitions, entry by entry.
 
+use borough_proto::format;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::{self, ChangeKind, OpStatus};
 use borough_proto::write::{Change, TTL_NONE_MS, Write};
-use borough_proto::{ClusterMap, format};
 
 use crate::tests::{Shard, check, command, delete, merge, op, put, statuses, ttl, unit};
 use crate::txn::step_unit;
@@ -250,39 +250,6 @@ fn deleting_a_partition_waits_for_a_transaction_that_adds_to_it() {
     assert_eq!(shard.op(0, delete_all(&[1, 2], &[])).status(), OpStatus::Blocked);
     shard.apply(step(Kind::Resolve(wire::Resolve { commit: true, entry }), Vec::new()));
     assert_eq!(shard.op(0, delete_all(&[1, 2], &[])).deleted, 2);
-}
-
-/// Releases validate the command without `unguard`, and one that relays it drops the format.
-#[test]
-fn below_format_3_only_a_node_that_knows_conditions_accepts_them() {
-    let conditional = with(put("a", "{}"), |options| options.condition = Some("n = 1".to_owned()));
-    let mut sent = format::guard(&ClusterMap::default(), command(0, vec![unit(vec![conditional])]));
-    let mut relayed = wire::Command { format: 0, ..sent.clone() };
-    assert!(validate(&sent).is_err());
-    format::unguard(&mut sent);
-    format::unguard(&mut relayed);
-    assert!(validate(&sent).is_ok() && validate(&relayed).is_err());
-}
-
-/// 0.3 removes an empty sweep, and keeps the format but not `intact` when it relays a command.
-#[test]
-fn below_format_4_only_a_node_that_knows_the_new_writes_accepts_them() {
-    let map = ClusterMap::default();
-    for ops in [
-        vec![update("a", r#"{"set":{"n":1}}"#)],
-        vec![update("a", r#"{"add":{".n":1}}"#)],
-        vec![update("a", r#"{"remove":{".l[0]":[1]}}"#)],
-        vec![update("a", r#"{"if":".n[0] = 1"}"#)],
-        vec![with(merge("a", "{}"), |options| options.no_expiry = true)],
-        vec![check("a"); 101],
-    ] {
-        let mut sent = format::guard(&map, command(0, vec![unit(ops)]));
-        assert_eq!(format::rise_for(&map, borough_proto::ShardId(0), &sent.units), Some(format::V4));
-        let mut relayed = wire::Command { intact: false, format: format::V4, ..sent.clone() };
-        format::unguard(&mut sent);
-        format::unguard(&mut relayed);
-        assert!(validate(&sent).is_ok() && validate(&relayed).is_err(), "{sent:?}");
-    }
 }
 
 #[test]

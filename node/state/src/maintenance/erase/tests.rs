@@ -1,10 +1,10 @@
 //! Erasures of the id "a", whose documents say "secret".
 
+use borough_proto::format;
 use borough_proto::positions::HashRange;
 use borough_proto::subscription::TYPES;
 use borough_proto::wire::subscription_task::Task;
 use borough_proto::wire::{ChangeKind, Images, OpStatus, op::Action, step::Kind};
-use borough_proto::{ClusterMap, format};
 
 use super::*;
 use crate::changes::{Query, Rules};
@@ -409,12 +409,4 @@ fn a_copy_of_a_shard_takes_over_an_erased_key() {
         assert_eq!(target.holding("secret"), left);
         source.erase(0, &[1, 2]);
     }
-}
-
-#[test]
-fn an_older_node_refuses_an_erasure() {
-    let map = ClusterMap::default();
-    let sent = format::guard(&map, command(0, vec![unit(vec![erase_all(0, &[1])])]));
-    assert_eq!(format::rise_for(&map, borough_proto::ShardId(0), &sent.units), Some(format::V4));
-    assert!(crate::validate(&sent).is_err());
 }

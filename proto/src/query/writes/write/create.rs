@@ -6,7 +6,6 @@ use super::{Write, check_key};
 use crate::ClusterMap;
 use crate::document::{Inspected, KeyField, flags, inspect};
 use crate::error::{Problem, ProblemType};
-use crate::format::Feature;
 use crate::idempotency::{CLAIM, Key};
 use crate::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
 use crate::wire::{self, CollectionInfo, OpStatus, op::Action};
@@ -103,7 +102,7 @@ impl<'a> Create<'a> {
         unit: &wire::Unit,
         key: Option<&Key>,
     ) -> Option<(String, wire::Unit)> {
-        let allowed = self.generated && key?.is_random() && map.has(Feature::ColocatedIds);
+        let allowed = self.generated && key?.is_random();
         let used = unit.idempotency.as_ref().filter(|_| allowed)?;
         let shard_of = |id: &str| map.shard_of_id(id).map(|shard| shard.id);
         let wanted = shard_of(&used.key);

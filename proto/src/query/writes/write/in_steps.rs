@@ -1,12 +1,9 @@
 //! `:deleteInSteps`: one bounded step of deleting a document with a cascade of any size.
-//!
-//! It is an option of an ordinary deletion, so a node that did not know it could delete nothing but that document.
 
 use super::Write;
 use super::status::{Named, Refused};
 use crate::ClusterMap;
-use crate::error::{Problem, ProblemType};
-use crate::format::Feature;
+use crate::error::Problem;
 use crate::http_api::{DeleteInStepsRequest, StepwiseDeletion};
 use crate::idempotency::Key;
 use crate::wire::{self, CollectionInfo, OpStatus};
@@ -14,19 +11,13 @@ use crate::wire::{self, CollectionInfo, OpStatus};
 /// The unit that makes one step of the deletion `write`.
 ///
 /// # Errors
-/// 428, or 409 if the cluster's data format is too old.
+/// 428.
 pub fn unit(
-    map: &ClusterMap,
     info: &CollectionInfo,
     mut write: Write,
     key: Option<&Key>,
     request: DeleteInStepsRequest,
 ) -> Result<wire::Unit, Problem> {
-    if !map.has(Feature::DeletionInSteps) {
-        let format = Feature::DeletionInSteps.format();
-        let detail = format!("deleting in steps needs data format {format}; run `borough cluster upgrade`");
-        return Err(Problem::new(ProblemType::OutdatedNode, detail));
-    }
     write.options.in_steps = Some(wire::InSteps { check: !request.skip_check, obstacles: Vec::new() });
     write.into_unit(info, key)
 }

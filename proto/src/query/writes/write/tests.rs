@@ -131,10 +131,10 @@ fn a_random_key_is_claimed_only_for_an_id_that_the_body_lacks() {
 #[test]
 fn only_a_random_key_chooses_the_shard_of_a_generated_id() {
     const UUID: &str = "019b7c2e-5d1a-7c3e-8f00-1234fffffffe";
-    let joined = |format, key: &str, document: &'static str, own| {
+    let joined = |key: &str, document: &'static str, own| {
         let info = |(id, (first, last))| wire::ShardInfo { id, first, last, ..Default::default() };
         let shards = (0..).zip(crate::key::ranges(64)).map(info).collect();
-        let map = ClusterMap::try_from(wire::ClusterMap { format, shards, ..map().wire().clone() }).unwrap();
+        let map = ClusterMap::try_from(wire::ClusterMap { shards, ..map().wire().clone() }).unwrap();
         let (document, stored) = (Bytes::from(document), Key::new(key.to_owned(), 0));
         let users = collection(&map, "users").unwrap();
         let create = Create::new(users, &document, own, || UUID.to_owned()).unwrap();
@@ -146,9 +146,8 @@ fn only_a_random_key_chooses_the_shard_of_a_generated_id() {
         Some(id)
     };
     let random = format!("{RANDOM_PREFIX}1");
-    assert!(joined(3, &random, "{}", None).is_some());
-    assert_eq!(joined(3, "ada@example.com", "{}", None), None);
-    assert_eq!(joined(2, &random, "{}", None), None);
-    assert_eq!(joined(3, &random, "{}", Some(UUID)), None);
-    assert_eq!(joined(3, &random, r#"{"id":"0123456789"}"#, None), None);
+    assert!(joined(&random, "{}", None).is_some());
+    assert_eq!(joined("ada@example.com", "{}", None), None);
+    assert_eq!(joined(&random, "{}", Some(UUID)), None);
+    assert_eq!(joined(&random, r#"{"id":"0123456789"}"#, None), None);
 }

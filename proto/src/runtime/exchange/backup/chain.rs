@@ -193,7 +193,7 @@ impl Records {
         self.overtaken
     }
 
-    /// Also reads the backlogs of subscriptions, if `wanted`. The chain must have started at data format 3.
+    /// Also reads the backlogs of subscriptions, if `wanted`. The chain must have started with them.
     #[must_use]
     pub fn with_backlogs(mut self, wanted: bool) -> Self {
         if let Call::Page(wire::ReadPage { backlogs, .. }) | Call::Changes(wire::ReadChain { backlogs, .. }) =

@@ -24,7 +24,7 @@ impl BackupClient {
     }
 
     /// Starts the next split that `bytes` of new documents need, and returns its operation. `None` if the shards are
-    /// enough, if the operator chooses their number, or from a node before release 0.6.
+    /// enough, or if the operator chooses their number.
     ///
     /// # Errors
     /// [`BackupError::Refused`] if the split cannot start now.

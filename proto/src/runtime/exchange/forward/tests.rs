@@ -456,19 +456,6 @@ async fn a_claim_without_an_answer_leaves_nothing_applied() {
     }
 }
 
-#[tokio::test]
-async fn a_note_that_a_node_does_not_keep_is_missed() {
-    let cluster = Cluster::start(1, |_, _: &wire::DataRequest| written()).await;
-    let key = |note: Option<&'static str>| wire::Idempotency {
-        key: "k".to_owned(),
-        note: note.map(|note| note.as_bytes().into()),
-        ..Default::default()
-    };
-    assert!(cluster.forwarder.claim(SHARD, 1, key(None), within(2000)).await.is_ok());
-    let missed = cluster.forwarder.claim(SHARD, 1, key(Some("n")), within(2000)).await.unwrap_err();
-    assert_eq!((missed.why, missed.outcome), (Why::Unavailable, Outcome::NotApplied));
-}
-
 /// Five shards where there was one, with its replicas.
 async fn five_shards(cluster: &Cluster) -> Vec<(ShardId, Option<wire::Freshness>)> {
     let mut map = cluster.map.borrow().clone();

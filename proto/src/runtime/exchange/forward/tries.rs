@@ -332,7 +332,7 @@ impl<'a> Tries<'a> {
                 self.leave(node, fault.detail);
             }
             RetryAdvice::RefreshMap => self.refresh(node, fault).await?,
-            // A node that does not name itself as the leader is of an earlier build, and may not lead: the others are asked, too.
+            // A node that does not name itself as the leader may not lead, so the others are asked too.
             RetryAdvice::Never if code == FaultCode::DiskFull && fault.leader_node != node.get() => {
                 self.leave(node, fault.detail.clone());
                 self.full.push((node, fault));

@@ -2,12 +2,12 @@
 //!
 //! The name travels in `DataRequest.caller`. It grants nothing, and never reaches a log.
 
-/// Direct clients, and routers and nodes before release 0.6. They all count as one caller.
+/// Direct clients, which all count as one caller.
 pub const UNNAMED: u64 = 0;
 /// A node's own work, which never waits behind callers.
 pub const NODE: u64 = u64::MAX;
 
-/// The first byte of an end user's name. Routers before release 0.7 send plain hashes, of which few have it.
+/// The first byte of an end user's name.
 const END_USER: u64 = 0xE5;
 const HASH_BITS: u32 = 56;
 

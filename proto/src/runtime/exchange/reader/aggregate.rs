@@ -3,12 +3,11 @@
 use tokio::time::Instant;
 
 use super::pace::{Pace, too_slow};
-use super::query::too_old;
+use super::query::no_groups;
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 use crate::ShardId;
 use crate::error::{Problem, ProblemType};
 use crate::exchange::memory::Limit;
-use crate::format::Feature;
 use crate::http_api::{AggregateItem, AggregateReply};
 use crate::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
 use crate::query::Invalid;
@@ -22,15 +21,12 @@ impl<C: ReadContext> Reader<'_, C> {
     /// All groups of an aggregate, or the problem if they are past a limit or take longer than the deadline allows.
     ///
     /// # Errors
-    /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
+    /// The first error of a shard.
     pub async fn aggregate(
         &mut self,
         plan: &AggregatePlan,
     ) -> Result<Result<AggregateReply, Problem>, ForwardError> {
         let (mut groups, mut reserved) = (Groups::new(plan.request.clone()), 0);
-        if groups.has_elements() {
-            self.check_nodes(Feature::ElementGroups.format())?;
-        }
         let mut walk = self.walk(&plan.selection)?;
         let mut pace = Pace::new(Instant::now(), self.deadline);
         let ask = |select: &mut wire::Select| select.aggregate = Some(plan.request.clone());
@@ -41,7 +37,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 Err(error) => return pace.explain(error, &plan.selection).map(Err),
             };
             for reply in replies {
-                let part = *reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
+                let part = *reply.groups.ok_or_else(no_groups)?;
                 if let Some(detail) = part.refusal {
                     return Ok(Err(if part.is_mistyped {
                         Problem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))

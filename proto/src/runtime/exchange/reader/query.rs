@@ -2,7 +2,6 @@
 
 use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
 use crate::exchange::memory;
-use crate::format::Feature;
 use crate::http_api::Size;
 use crate::limits::PAGE_BYTES_MAX;
 use crate::query::plan::Plan;
@@ -30,9 +29,8 @@ impl<C: ReadContext> Reader<'_, C> {
     /// Counts the matches of `plan`, or without one all documents of the collection.
     ///
     /// # Errors
-    /// The first error of a shard; [`Why::OutdatedNode`] if a node cannot count.
+    /// The first error of a shard.
     pub async fn count(&mut self, collection: u32, plan: Option<&Plan>) -> Result<u64, ForwardError> {
-        self.check_nodes(Feature::Counts.format())?;
         let range = match plan {
             Some(plan) if plan.is_empty() => return Ok(0),
             Some(plan) if plan.claim.is_some() => {
@@ -47,13 +45,12 @@ impl<C: ReadContext> Reader<'_, C> {
     /// The size of a collection, or of one of its partitions.
     ///
     /// # Errors
-    /// The first error of a shard; [`Why::OutdatedNode`] if a node cannot measure.
+    /// The first error of a shard.
     pub async fn size(
         &mut self,
         info: &wire::CollectionInfo,
         partition: Option<&str>,
     ) -> Result<Size, ForwardError> {
-        self.check_nodes(Feature::Sizes.format())?;
         let bytes = self.sum(self.shards(partition)?, size_scan(info.id, partition)).await?;
         Ok(Size::new(bytes, info, partition.is_some()))
     }
@@ -78,11 +75,6 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut total = 0;
         while !scans.is_empty() {
             let replies = self.scatter(&scans).await?;
-            if let Some(&(shard, _)) =
-                replies.iter().find(|(_, reply)| !range.ranges.is_empty() && !reply.selected)
-            {
-                return Err(too_old(shard));
-            }
             total += replies.iter().map(|(_, reply)| reply.count).sum::<u64>();
             scans =
                 replies.into_iter().filter_map(|(shard, reply)| Some((shard, from(reply.resume?)))).collect();
@@ -147,10 +139,8 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 }
 
-/// A node may have been rolled back since the reader's map.
-pub(super) fn too_old(shard: ShardId) -> ForwardError {
-    let detail = format!("a node of shard {shard} runs a version that is too old for this query");
-    failure(shard, Why::OutdatedNode, &detail)
+pub(super) fn no_groups() -> ForwardError {
+    failure(ShardId(0), Why::Internal, "the node answered an aggregate without groups")
 }
 
 fn size_scan(collection: u32, partition: Option<&str>) -> wire::IndexScan {

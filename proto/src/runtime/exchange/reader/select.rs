@@ -14,10 +14,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::pace::Pace;
-use super::query::{scan_of, too_old};
+use super::query::{no_groups, scan_of};
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
 use crate::error::{Problem, ProblemType};
-use crate::format::{self, Feature};
 use crate::http_api::{CountReply, QueryPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::query::Invalid;
@@ -58,7 +57,7 @@ impl Work {
 /// A selection in progress.
 struct Run<'a> {
     selection: &'a Selection,
-    /// Set for a single range, which nodes of every release can read. Its pages never end early.
+    /// Set for a single range. Its pages never end early.
     range: Option<&'a Plan>,
     asked: BTreeSet<ShardId>,
     rows_read: u64,
@@ -279,7 +278,6 @@ impl<C: ReadContext> Reader<'_, C> {
                     let reviewed = self.review(selection, &checks, count > 0).await?;
                     return Ok(reviewed.map(|warnings| CountReply { count, warnings }));
                 };
-                self.check_nodes(Feature::Queries.format())?;
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
                 self.sum(self.shards(selection.partition.as_deref())?, scan).await
@@ -306,7 +304,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut count = 0;
         while let Some(replies) = self.step(&mut walk, &mut pace, ask).await? {
             for reply in replies {
-                let part = reply.groups.ok_or_else(|| too_old(ShardId(0)))?;
+                let part = reply.groups.ok_or_else(no_groups)?;
                 if let Some(detail) = &part.refusal {
                     return Err(failure(ShardId(0), Why::Invalid, detail));
                 }
@@ -319,7 +317,7 @@ impl<C: ReadContext> Reader<'_, C> {
     /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.
     ///
     /// # Errors
-    /// The first error of a shard; [`Why::OutdatedNode`] if a node is too old.
+    /// The first error of a shard.
     pub async fn select(&mut self, selection: &Selection) -> Result<Result<Selected, Problem>, ForwardError> {
         if let Some(problem) = self.refuse_own_ids(selection).await? {
             return Ok(Err(problem));
@@ -508,9 +506,6 @@ impl<C: ReadContext> Reader<'_, C> {
         wanted: Wanted,
         pending: &mut Vec<Pending>,
     ) -> Result<Vec<wire::IndexScanReply>, ForwardError> {
-        if run.range.is_none() {
-            self.check_nodes(run.selection.format)?;
-        }
         let (asked, mut replies) = (due.len(), Vec::new());
         let mut groups = self.groups(run, due);
         while !groups.is_empty() {
@@ -520,9 +515,6 @@ impl<C: ReadContext> Reader<'_, C> {
             let answered = self.scatter_to(&scans, &nodes, run.is_strict).await?;
             for (group, (shard, mut reply)) in std::mem::take(&mut groups).into_iter().zip(answered) {
                 let last = reply.items.last().map(|item| item.position.clone());
-                if run.range.is_none() && !reply.selected {
-                    return Err(too_old(shard));
-                }
                 if reply.more {
                     let empty = || failure(shard, Why::Internal, "the node reported more rows but sent none");
                     reply.resume = Some(last.clone().ok_or_else(empty)?);
@@ -575,11 +567,6 @@ impl<C: ReadContext> Reader<'_, C> {
             groups.push(Group { shard, others: Vec::new(), node: found.map(|(node, _)| node), through });
         }
         groups
-    }
-
-    pub(super) fn check_nodes(&self, needed: u32) -> Result<(), ForwardError> {
-        format::check_nodes_for(self.map.wire(), needed)
-            .map_err(|detail| failure(ShardId(0), Why::OutdatedNode, &detail))
     }
 
     fn pending(&self, run: &Run<'_>, after: Option<Bytes>) -> Result<Vec<Pending>, ForwardError> {

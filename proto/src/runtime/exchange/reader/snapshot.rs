@@ -11,7 +11,6 @@ use std::collections::{BTreeSet, HashMap};
 
 use super::scope::{Keys, READ_KEYS_MAX};
 use super::{ForwardError, ReadContext, Reader, Why, failure};
-use crate::format::Feature;
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX, TRANSACTION_STORED_BYTES_MAX,
 };
@@ -29,13 +28,6 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         keys: &[wire::DocumentKey],
     ) -> Result<Vec<Option<wire::Document>>, ForwardError> {
-        // The locked read would raise the format, which a mere reader must not do.
-        if keys.len() > BATCH_ITEMS_MAX && !self.map.has(Feature::LargeTransactions) {
-            let detail = format!(
-                "reading more than {BATCH_ITEMS_MAX} documents needs data format 4; run `borough cluster upgrade`"
-            );
-            return Err(failure(self.first_shard(keys)?, Why::OutdatedNode, &detail));
-        }
         let mut seen = Seen::new();
         let mut versions = self.pass(keys, &mut seen).await?;
         let mut proven =

@@ -7,11 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::pace::Pace;
-use super::query::too_old;
 use super::scope::are_available;
 use super::select::part;
 use super::{ForwardError, ReadContext, Reader};
-use crate::format::Feature;
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::query::row::partition_prefix;
 use crate::query::search::Selection;
@@ -93,7 +91,6 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     pub(super) fn walk<'s>(&self, selection: &'s Selection) -> Result<Walk<'s>, ForwardError> {
-        self.check_nodes(Feature::Aggregates.format().max(selection.format))?;
         let mut legs = VecDeque::new();
         for source in selection.sources() {
             let homes = self.homes_of_ids(source)?;
@@ -137,9 +134,6 @@ impl<C: ReadContext> Reader<'_, C> {
             walk.bytes_read += reply.bytes_read;
             let mut unopened = vec![(leg.hashes, reply)];
             while let Some((hashes, reply)) = unopened.pop() {
-                if !reply.folded {
-                    return Err(too_old(leg.shard));
-                }
                 if !reply.parts.is_empty() {
                     unopened.extend(
                         reply.parts.into_iter().map(|own| (own.hashes, own.reply.unwrap_or_default())),

@@ -444,10 +444,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let plan =
             |scan| self.plan_one(selection.scan.collection, selection.partition.as_deref(), filter, scan);
         let planned = plan(false).filter(|planned| planned.sort.is_none()).or_else(|| plan(true));
-        // The query itself may run on older nodes than this one can.
-        let Some(mut planned) = planned.filter(|planned| self.check_nodes(planned.format).is_ok()) else {
-            return Ok(None);
-        };
+        let Some(mut planned) = planned else { return Ok(None) };
         planned.select.checks.clear();
         Box::pin(self.search(&planned, is_thorough)).await
     }
