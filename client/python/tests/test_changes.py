@@ -3,7 +3,6 @@
 import asyncio
 import dataclasses
 import itertools
-import json
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -206,14 +205,12 @@ def test_cancelling_a_worker_cancels_its_handlers(cluster: Cluster, queue: str) 
     assert job.attempt == 2
 
 
-def interrupt_at(marker: bytes, interrupt: Callable[[], object], data_format: int = 4) -> Callable[[Exchange], bytes]:
+def interrupt_at(marker: bytes, interrupt: Callable[[], object]) -> Callable[[Exchange], bytes]:
     """Interrupts the worker once, just before it gets a response with `marker`."""
     interrupts = [interrupt]
 
     def fault(exchange: Exchange) -> bytes:
         status, body, headers = exchange.forward()
-        if "whoami" in exchange.target and data_format < 4:
-            body = json.dumps(json.loads(body) | {"dataFormat": data_format}).encode()
         if marker in body and interrupts:
             interrupts.pop()()
         return response(status, body, {name.lower(): value for name, value in headers.items()})
@@ -222,12 +219,12 @@ def interrupt_at(marker: bytes, interrupt: Callable[[], object], data_format: in
 
 
 @pytest.mark.parametrize(
-    ("marker", "data_format", "handled", "attempt"),
-    [(b"ackId", 4, [], 1), (b"ackId", 3, [], 2), (b'"status":200', 4, ["0"], 1)],
-    ids=["pull", "pull-in-old-format", "acknowledgement"],
+    ("marker", "handled", "attempt"),
+    [(b"ackId", [], 1), (b'"status":200', ["0"], 1)],
+    ids=["pull", "acknowledgement"],
 )
 def test_a_cancelled_worker_gives_back_what_it_has_not_started(
-    cluster: Cluster, proxy: Proxy, queue: str, marker: bytes, data_format: int, handled: list[str], attempt: int
+    cluster: Cluster, proxy: Proxy, queue: str, marker: bytes, handled: list[str], attempt: int
 ) -> None:
     async def scenario() -> None:
         seen: list[str | None] = []
@@ -239,11 +236,7 @@ def test_a_cancelled_worker_gives_back_what_it_has_not_started(
             async def cancel() -> None:
                 worker.cancel()
 
-            proxy.plan(
-                then=interrupt_at(
-                    marker, lambda: asyncio.run_coroutine_threadsafe(cancel(), loop).result(), data_format
-                )
-            )
+            proxy.plan(then=interrupt_at(marker, lambda: asyncio.run_coroutine_threadsafe(cancel(), loop).result()))
             with pytest.raises(asyncio.CancelledError):
                 await worker
         assert seen == handled

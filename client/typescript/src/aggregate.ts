@@ -48,8 +48,8 @@ type Result<T, A> = A extends { count: true }
 export interface Group<T, S, G extends readonly string[]> {
   group: { [P in G[number]]: GroupValue<T, P> };
   values: { -readonly [Name in keyof S]: Result<T, S[Name]> };
-  /** For each sum or average that left out values other than numbers and null: how many, or `null` if an old node cannot tell. */
-  skipped?: { -readonly [Name in keyof S]?: number | null };
+  /** For each sum or average that left out values other than numbers and null: how many. */
+  skipped?: { -readonly [Name in keyof S]?: number };
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {

@@ -6,7 +6,7 @@ import type { Cache } from "./cache.js";
 import type { Call, Core } from "./call.js";
 import { invalid, isBoroughError, isConflict, notFound } from "./error.js";
 import type { AnyReferences, Expand, Expanded } from "./expand.js";
-import { filterText, needsQuery, type Filter } from "./filter.js";
+import { filterText, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
@@ -275,15 +275,12 @@ export class Collection<T, R = AnyReferences> {
     const filter = filterText(where);
     checkOptions("count", options, [...READ, ...RANGE, "partition"]);
     const { partition, start, end } = options;
-    const shared = { where, ...readOptions(options) };
     if (partition !== undefined) {
-      const [group] = await this.aggregate({ ...shared, partition, start, end, select: { n: { count: true } } });
+      const select = { n: { count: true } } as const;
+      const [group] = await this.aggregate({ where, ...readOptions(options), partition, start, end, select });
       return group?.values.n ?? 0;
     }
     if (isGiven(start ?? end)) throw invalid("`start` and `end` need a `partition`");
-    if (filter && needsQuery(filter)) {
-      return (await this.query({ ...shared, fields: [], limit: 0, totalSize: true }).page()).totalSize ?? 0;
-    }
     return send(readCall(this.#core, `count ${this.name}`, options), {
       method: "GET",
       path: `/v1/${this.name}:count${queryString({ filter })}`,

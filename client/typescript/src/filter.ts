@@ -139,11 +139,6 @@ function terms(filter: unknown): string[] {
   });
 }
 
-/** Whether a filter's text has an operator that `:count` refuses in release 0.6 and earlier. */
-export function needsQuery(text: string): boolean {
-  return /\b(NOT|OR|I?LIKE|IS|TIMESTAMP|MATCH)\b|!=/.test(text.replace(/"(?:[^"\\]+|\\.)*"/g, ""));
-}
-
 /** The text of a condition that is always sent, even if it is always true. */
 export function conditionText(filter: unknown): string {
   return terms(filter).join(" AND ") || "id NOT IN ()";

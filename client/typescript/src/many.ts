@@ -83,8 +83,7 @@ async function writeMany<T>(core: Core, name: string, where: Filter<T>, options:
   /** Writes a page until nothing in it is outdated, and returns the token of the next. */
   async function finishPage(pageToken: string | undefined, onlyOutdated: boolean, first?: Call) {
     const keys = { ...limits, ...scope, where, fields: [], pageSize: WRITE_PAGE_SIZE, pageToken, explain: true };
-    // Older routers ignore a preference, but refuse an unknown member. When a page is read again, the documents that showed
-    // the filter to be right may be gone.
+    // When a page is read again, the documents that showed the filter to be right may be gone.
     const prefer = options.strict === false || onlyOutdated ? "any-order" : `any-order, handling=strict, ${effect}`;
     // Without the session, which would let a follower leave out recent documents.
     const page = await query({ transport: core.transport }, name, keys, { prefer }, warned).page();

@@ -95,9 +95,7 @@ export class Subscription<T> {
     options: CallOptions & { delayMs?: number; unstarted?: boolean } = {},
   ) {
     const { delayMs, unstarted } = options;
-    // Older routers refuse the member, even if it is false.
-    const members = { lease: "0s", delay: duration(delayMs), unstarted: unstarted ? true : undefined };
-    return this.#leases("extendLease", ackIds, members, options);
+    return this.#leases("extendLease", ackIds, { lease: "0s", delay: duration(delayMs), unstarted }, options);
   }
 
   async #leases(method: string, all: readonly string[], members: object, options?: CallOptions) {

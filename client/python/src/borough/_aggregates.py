@@ -26,11 +26,8 @@ class Group:
     """Their value in each of those fields."""
     values: Json
     """The result for each name in `select`."""
-    skipped: dict[str, int | None] = field(default_factory=dict, compare=False)
-    """For each sum or average that left out values other than numbers and null: how many.
-
-    The count is `None` if a node of release 0.4 may have left out some.
-    """
+    skipped: dict[str, int] = field(default_factory=dict, compare=False)
+    """For each sum or average that left out values other than numbers and null: how many."""
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         # A group that release 0.4 has pickled lacks `skipped`.

@@ -67,7 +67,6 @@ class Many:
     """Why the first of them could not be deleted."""
 
     async def run(self, query: AsyncQuery[Json], *, strict: bool) -> int:
-        # Older routers ignore a preference, but refuse an unknown member.
         changes = "&".join(quote(own, safe="") for own in self._changed_paths())
         effect = "deletion" if self.op.action == "delete" else f"changes={changes}"
         query = _preferring(query, "any-order" if strict is False else f"any-order, handling=strict, {effect}")

@@ -23,7 +23,6 @@ R = TypeVar("R")
 # A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt.
 _PULL_SECONDS = 1
 _DELAY_SECONDS_MAX = 12 * 3600
-_UNSTARTED_FORMAT = 4
 
 
 class AsyncSubscription(Generic[T]):
@@ -96,17 +95,6 @@ class AsyncSubscription(Generic[T]):
         """
         pause = duration_text(delay)
         return await self._change_leases("extendLease", jobs, timeout, lease="0s", delay=pause, unstarted=unstarted)
-
-    async def _spare(self, jobs: Sequence[Job[T]]) -> None:
-        """Asks for the data format first, because raising it would end the operator's chance to roll back."""
-        request: Request[int] = Request(
-            "whoami", "GET", "/admin/v1/whoami", lambda reply: reply.json().get("dataFormat", 0), background=True
-        )
-        try:
-            data_format = await self._sender.send(request, None)
-        except BoroughError:
-            data_format = 0
-        await self.release(jobs, unstarted=data_format >= _UNSTARTED_FORMAT)
 
     async def _change_leases(
         self,
@@ -245,7 +233,7 @@ class _Worker(Generic[T]):
     async def _spare(self, jobs: Sequence[Job[T]]) -> None:
         try:
             if jobs:
-                await self._subscription._spare(jobs)
+                await self._subscription.release(jobs, unstarted=True)
         except BoroughError as error:
             log.warning("%s; the jobs return when their leases end", error)
 

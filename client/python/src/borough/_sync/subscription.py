@@ -24,7 +24,6 @@ R = TypeVar("R")
 # A worker that stops lets its pull finish, because jobs in an abandoned response would each lose an attempt.
 _PULL_SECONDS = 1
 _DELAY_SECONDS_MAX = 12 * 3600
-_UNSTARTED_FORMAT = 4
 
 
 class Subscription(Generic[T]):
@@ -97,17 +96,6 @@ class Subscription(Generic[T]):
         """
         pause = duration_text(delay)
         return self._change_leases("extendLease", jobs, timeout, lease="0s", delay=pause, unstarted=unstarted)
-
-    def _spare(self, jobs: Sequence[Job[T]]) -> None:
-        """Asks for the data format first, because raising it would end the operator's chance to roll back."""
-        request: Request[int] = Request(
-            "whoami", "GET", "/admin/v1/whoami", lambda reply: reply.json().get("dataFormat", 0), background=True
-        )
-        try:
-            data_format = self._sender.send(request, None)
-        except BoroughError:
-            data_format = 0
-        self.release(jobs, unstarted=data_format >= _UNSTARTED_FORMAT)
 
     def _change_leases(
         self,
@@ -246,7 +234,7 @@ class _Worker(Generic[T]):
     def _spare(self, jobs: Sequence[Job[T]]) -> None:
         try:
             if jobs:
-                self._subscription._spare(jobs)
+                self._subscription.release(jobs, unstarted=True)
         except BoroughError as error:
             log.warning("%s; the jobs return when their leases end", error)
 
