@@ -111,19 +111,18 @@ impl Admin {
     /// Calling it again is harmless.
     ///
     /// # Errors
-    /// [`Error::Conflict`] with the name of a node that is too old or down; [`Error::Invalid`] with status 404
-    /// from a router before release 0.3.
+    /// [`Error::Conflict`] with the name of a node that is too old or down.
     pub async fn upgrade_cluster(&self) -> Result<FormatUpgrade> {
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:upgrade".to_owned()).repeatable();
         self.typed("upgrade the cluster".to_owned(), out, Outcome::Applied).await
     }
 
-    /// Starts to change the number of replicas of every shard, and raises the data format to 3. While that runs,
+    /// Starts to change the number of replicas of every shard. While that runs,
     /// calling it again with the same number returns the same operation.
     ///
     /// # Errors
-    /// [`Error::Invalid`] for a number outside 1 to 7; [`Error::Conflict`] when there are too few nodes, one is too
-    /// old, or another number is being set.
+    /// [`Error::Invalid`] for a number outside 1 to 7; [`Error::Conflict`] when there are too few nodes, or another
+    /// number is being set.
     pub async fn set_replicas(&self, replicas: u32) -> Result<OperationStatus> {
         let operation = format!("set the replica count to {replicas}");
         let body = crate::request::encode(&operation, &borough_proto::http_api::SetReplicas::new(replicas))?;
@@ -131,11 +130,11 @@ impl Admin {
         self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
 
-    /// Starts to convert every node to a storage engine, one at a time, and raises the data format to 4. While that
+    /// Starts to convert every node to a storage engine, one at a time. While that
     /// runs, calling it again with the same engine returns the same operation.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when a node is too old, down or short of disk space, or the other engine is being set.
+    /// [`Error::Conflict`] when a node is down or short of disk space, or the other engine is being set.
     pub async fn set_engine(&self, engine: StorageEngine) -> Result<OperationStatus> {
         let operation = format!("set the storage engine to {}", engine.name());
         let body = crate::request::encode(&operation, &borough_proto::http_api::SetEngine::new(engine))?;
@@ -146,7 +145,7 @@ impl Admin {
     /// Appends a marker to the log of the group that `replica` belongs to, and returns its index.
     ///
     /// # Errors
-    /// [`Error::Conflict`] below data format 4, or without a quorum.
+    /// [`Error::Conflict`] without a quorum.
     #[doc(hidden)]
     pub async fn mark(&self, replica: u64) -> Result<u64> {
         let out = Outgoing::write(Method::POST, format!("/admin/v1/replicas/{replica}:mark")).repeatable();
@@ -155,11 +154,11 @@ impl Admin {
         Ok(marker.index)
     }
 
-    /// Starts to remove everything that was deleted before now from the files of all nodes, and raises the data format
-    /// to 4. Once the operation is done, the status has its start as `erasedThrough`. During a purge, this queues one more.
+    /// Starts to remove everything that was deleted before now from the files of all nodes.
+    /// Once the operation is done, the status has its start as `erasedThrough`. During a purge, this queues one more.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the format must rise, and a node is too old or down.
+    /// When the request fails or times out.
     pub async fn purge(&self) -> Result<OperationStatus> {
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:purge".to_owned()).repeatable();
         self.typed("start a purge".to_owned(), out, Outcome::Applied).await
@@ -168,7 +167,7 @@ impl Admin {
     /// Which stored times lie in the future.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the clocks disagree, or a node is too old.
+    /// [`Error::Conflict`] when the clocks disagree.
     pub async fn time_repair_plan(&self) -> Result<TimeRepairPlan> {
         let path = "/admin/v1/cluster:repairTime?validateOnly=true".to_owned();
         let operation = "plan a time repair".to_owned();
@@ -176,10 +175,10 @@ impl Admin {
         self.typed(operation, out.repeatable(), Outcome::NotApplied).await
     }
 
-    /// Starts to set back the stored times that a wrong clock has put in the future, and raises the data format to 5.
+    /// Starts to set back the stored times that a wrong clock has put in the future.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the clocks disagree, there is nothing to repair, or a node is too old or down.
+    /// [`Error::Conflict`] when the clocks disagree, or there is nothing to repair.
     pub async fn repair_time(&self, repair: &RepairTime) -> Result<OperationStatus> {
         let (path, operation) = ("/admin/v1/cluster:repairTime".to_owned(), "repair the time".to_owned());
         let out = Outgoing::write(Method::POST, path).json(encode(&operation, repair)?);
@@ -198,7 +197,7 @@ impl Admin {
     }
 
     /// Removes lost nodes for good, and starts to revive the shards that have no quorum without them. Acknowledged writes
-    /// may be lost. It raises the data format to 7.
+    /// may be lost.
     ///
     /// # Errors
     /// As [`Self::revival`], and when a shard would start empty without `allow_empty`.
@@ -297,7 +296,7 @@ impl Admin {
     /// Like [`Self::remove`], even if that leaves fewer nodes than replicas. The missing copies return with new nodes.
     ///
     /// # Errors
-    /// [`Error::NotFound`]; [`Error::Conflict`] when the nodes that would stay are down, or the data format is below 5.
+    /// [`Error::NotFound`]; [`Error::Conflict`] when the nodes that would stay are down.
     pub async fn force_remove(&self, node: u64) -> Result<Option<OperationStatus>> {
         self.order_or_done(format!("remove node {node}"), &format!("nodes/{node}:remove?force=true")).await
     }

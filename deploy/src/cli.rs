@@ -241,32 +241,24 @@ pub enum ClusterCommand {
     ///
     /// Requests continue meanwhile. The cluster needs at least that many nodes. 3 replicas survive the loss of one
     /// node, and 5 the loss of two. Cancelling the operation returns to the previous number.
-    ///
-    /// This raises the data format to at least 3, after which nodes cannot be rolled back to 0.2.
     #[command(after_help = "Example:\n  borough cluster set-replicas 5 --wait")]
     SetReplicas(SetReplicasArgs),
     /// Convert every node to another storage engine
     ///
     /// Nodes convert one at a time, replica by replica, while requests continue. None restarts. All must be up and have
     /// enough free disk space. New nodes get that engine too. Cancelling the operation keeps the converted replicas.
-    ///
-    /// This raises the data format to at least 4, after which nodes cannot be rolled back to 0.3.
     #[command(after_help = "Example:\n  borough cluster set-engine fjall --wait")]
     SetEngine(SetEngineArgs),
     /// Remove everything that was deleted before now from the files of all nodes
     ///
     /// Requests continue meanwhile. Each node purges its logs, and rewrites the replicas that had deletions or changes.
     /// A node that is down holds the operation back. Backups, standbys and removed nodes keep their copies.
-    ///
-    /// This raises the data format to at least 4, after which nodes cannot be rolled back to 0.3.
     #[command(after_help = "Example:\n  borough cluster purge --wait")]
     Purge(PurgeArgs),
     /// Set back the stored times that a wrong clock has put in the future
     ///
     /// Correct the clocks first. The command says what it will do to TTLs, jobs, idempotency keys and tokens, and asks
     /// before it starts. Requests continue meanwhile, and no expired document returns.
-    ///
-    /// This raises the data format to at least 5, after which nodes cannot be rolled back to 0.4.
     #[command(after_help = "Example:\n  borough cluster repair-time --wait")]
     RepairTime(RepairTimeArgs),
     /// Remove lost nodes, and revive the shards that have no quorum without them
@@ -274,8 +266,6 @@ pub enum ClusterCommand {
     /// Each shard continues from its best surviving replica, so acknowledged writes may be lost. The command shows what is
     /// at risk, asks, waits, and reports partial transactions and duplicate unique values. The other shards keep serving.
     /// The lost nodes must never run again. Run it again to see the progress or the report.
-    ///
-    /// This raises the data format to at least 7, after which nodes cannot be rolled back to 0.6.
     #[command(after_help = "Example:\n  borough cluster revive 4 6")]
     Revive(ReviveArgs),
     /// Pause an operation. Moves in progress finish; no new ones start

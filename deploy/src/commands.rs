@@ -1,4 +1,4 @@
-//! Every command but `node`, `router` and `serve`, and what runs around them: [`pid1`] and [`rollback`].
+//! Every command but `node`, `router` and `serve`, and what runs around them: [`pid1`].
 
 use std::path::Path;
 use std::time::Duration;
@@ -22,7 +22,6 @@ pub mod invite;
 #[cfg(feature = "postgres")]
 pub mod migrate;
 pub mod pid1;
-pub mod rollback;
 pub mod schema;
 pub mod sink;
 pub mod tokens;

@@ -36,7 +36,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
              to read the whole collection, add --scan"
         }
-        Error::Invalid(refusal) if refusal.problem.needs_query || advises_query(&refusal.problem.detail) => {
+        Error::Invalid(refusal) if refusal.problem.needs_query => {
             "`borough query COLLECTION --filter ... --scan` needs no index, and counts with --total-size"
         }
         Error::Invalid(refusal) if refusal.problem.kind == ProblemType::NoIndex.urn() => {
@@ -51,9 +51,4 @@ fn hint(error: &Error) -> Option<&'static str> {
         },
         _ => return None,
     })
-}
-
-/// Routers of release 0.5 and earlier send no `needsQuery`, and give this advice only in words.
-fn advises_query(detail: &str) -> bool {
-    detail.contains("POST /v1/") && detail.contains(":query")
 }

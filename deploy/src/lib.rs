@@ -32,7 +32,7 @@ use cli::{Cli, ClusterCommand, Command};
 use commands::cluster::{check, events, hot_keys, operations, repair_time, revive, status};
 use commands::data::{aggregate, documents, import, query, watch};
 use commands::schema::{apply, collections, indexes, references, subscriptions};
-use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, rollback, sink, tokens};
+use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, sink, tokens};
 use exit::Failure;
 use service::{open_files, reload, serve, telemetry};
 
@@ -85,7 +85,6 @@ fn start(cli: Cli) -> Result<(), Failure> {
                 | Command::Backup(cli::BackupCommand::Run(_))
                 | Command::Standby(cli::StandbyCommand::Run { .. })
         );
-    let watched = rollback::Cluster::of(&cli.command);
     let Plan { threads, batch, processors, work } = plan(cli.command)?;
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
@@ -102,10 +101,7 @@ fn start(cli: Cli) -> Result<(), Failure> {
     let done = runtime.block_on(async {
         let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };
         let _reloads = is_service.then(reload::on_hangup).transpose()?;
-        match &watched {
-            Some(cluster) => cluster.watch(work).await,
-            None => work.await,
-        }
+        work.await
     });
     // Services have ended in order by now; a thread that still reads stdin would be waited for in vain.
     runtime.shutdown_background();

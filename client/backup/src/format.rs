@@ -40,8 +40,8 @@
 //! # Versions
 //!
 //! Each file is written in the oldest format that can hold it, and every release reads all earlier formats.
-//! Release 0.2 writes format 1, and releases 0.3, 0.4, 0.6 and 0.8 added formats 2 to 5. A cluster below
-//! data format 3 still writes format 1, so that its backups stay usable after a rollback. Format 5 needs data format 8.
+//! Release 0.2 writes format 1, and releases 0.3, 0.4, 0.6 and 0.8 added formats 2 to 5. Format 5 needs
+//! data format 8, so that backups stay usable after a rollback.
 //!
 //! # Encryption
 //!

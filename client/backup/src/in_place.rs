@@ -35,7 +35,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use anyhow::{Result, bail, ensure};
 use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 use borough_proto::limits::ID_BYTES_MAX;
 use borough_proto::query::path;
@@ -326,11 +325,6 @@ fn check(map: &ClusterMap, options: &Options<'_>) -> Result<()> {
     );
     options.fields.iter().try_for_each(|field| path::validate(field, "--fields"))?;
     ensure!(map.standby().is_none(), "this cluster is a standby; run `borough standby promote` first");
-    ensure!(
-        map.has(Feature::PartitionRestore),
-        "restoring in place needs data format {}; nothing was changed\nhint: run `borough cluster upgrade`",
-        Feature::PartitionRestore.format()
-    );
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format::{self, Feature};
+use borough_proto::format;
 use borough_proto::positions::HashRange;
 use borough_proto::wire;
 
@@ -181,13 +181,11 @@ impl Job<'_> {
     async fn prepare(&self, is_new: bool) -> Result<wire::BeginRestore> {
         let replaced = self.replaced().await?;
         let map = self.client.map().await?;
-        // An older meta leader would drop the options that it does not know.
+        // A meta leader of release 0.7 would drop the options that it does not know.
         let formats = self.collections.iter().map(Collection::data_format);
         let needed =
             formats.chain(self.subscriptions.iter().map(Subscription::data_format)).max().unwrap_or(0);
-        if needed > Feature::Backups.format() {
-            format::check_definitions(map.wire(), needed).map_err(anyhow::Error::msg)?;
-        }
+        format::check_definitions(map.wire(), needed).map_err(anyhow::Error::msg)?;
         let begin = wire::BeginRestore {
             collections: self.collections.iter().map(Collection::info).collect(),
             replaces: replaced,
@@ -289,9 +287,6 @@ impl Job<'_> {
             _ => {}
         };
         let worker = Worker::new(self.client, self.storage, BackupOptions::default(), &observer);
-        if !self.client.map().await?.has(Feature::ChainGaps) {
-            return Box::pin(worker.save_changes()).await;
-        }
         // This location need not have a chain of this cluster, or be writable.
         if self.options.replace
             && !replaced.is_empty()

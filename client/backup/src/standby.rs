@@ -14,7 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format::{self, Feature};
+use borough_proto::format;
 use borough_proto::http_api::StandbyInfo;
 use borough_proto::positions::HashRange;
 use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
@@ -190,8 +190,6 @@ impl<'a> Standby<'a> {
         const HINT: &str =
             "nothing was changed\nhint: a standby needs an empty cluster of its own; check --router";
         let map = self.client.map().await?;
-        // An older meta leader would ignore the rounds.
-        Feature::Standby.check_nodes(map.wire()).map_err(anyhow::Error::msg)?;
         ensure!(map.wire().restores.is_empty(), "the cluster has an unfinished restore; {HINT}");
         if let Some(info) = map.wire().subscriptions.first() {
             bail!("the cluster has subscription {}; {HINT}", info.name);
@@ -280,11 +278,9 @@ impl<'a> Standby<'a> {
             );
             (self.observer)(Event::Notice(text));
         }
-        // An older meta leader would drop the options that it does not know.
+        // A meta leader of release 0.7 would drop the options that it does not know.
         let needed = plan.cut.data_format();
-        if needed > Feature::Standby.format() {
-            format::check_definitions(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
-        }
+        format::check_definitions(self.client.map().await?.wire(), needed).map_err(anyhow::Error::msg)?;
         Ok(self.client.begin_round(begin).await?)
     }
 

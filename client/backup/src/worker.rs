@@ -107,7 +107,6 @@ impl<'a> Worker<'a> {
 
     /// Stores one cut. Parts other than the first only copy documents, and return `None`.
     pub async fn run(&mut self) -> Result<Option<CutSummary>> {
-        // Nodes of release 0.3 would not refuse.
         ensure!(self.client.map().await?.standby().is_none(), borough_proto::standby::NO_COPY);
         if !self.options.part.is_first() {
             Box::pin(self.assist()).await?;
@@ -119,15 +118,7 @@ impl<'a> Worker<'a> {
         self.succeeded = result.is_ok();
         let cut = result?;
         (self.options.full, self.follows_restore) = (false, false);
-        if self.stored.replace(cut.clone()).is_none() {
-            let map = self.client.map().await?;
-            if !map.has(Feature::BacklogBackups) && !map.wire().subscriptions.is_empty() {
-                self.notice(
-                    "this backup lacks the subscriptions; to include them, run `borough cluster upgrade`"
-                        .to_owned(),
-                );
-            }
-        }
+        self.stored = Some(cut.clone());
         restoring.extend(self.restoring().await?);
         restoring.retain(|name| !cut.collections.contains(name));
         for name in &restoring {
@@ -246,8 +237,7 @@ impl<'a> Worker<'a> {
         let (newest, map) = (self.newest_chain().await?, self.client.map().await?);
         // A chain from before data format 3 goes on only while there are no subscriptions for it to miss.
         let is_outdated = |head: &Head| {
-            (!head.subscriptions && map.has(Feature::BacklogBackups) && !map.wire().subscriptions.is_empty())
-                || self.has_other_keys(head)
+            (!head.subscriptions && !map.wire().subscriptions.is_empty()) || self.has_other_keys(head)
         };
         match newest.filter(|chain| !chain.head.as_ref().is_ok_and(is_outdated)) {
             Some(chain) if !Box::pin(self.is_closed(&chain)).await? => Ok(Some(chain)),
@@ -370,7 +360,7 @@ impl<'a> Worker<'a> {
             started_ms: cluster_time_ms(self.client).await?,
             start,
             ranges,
-            subscriptions: map.has(Feature::BacklogBackups),
+            subscriptions: true,
             ..Head::new(map.cluster_id(), self.storage.keys.fingerprints())
         };
         self.write_head(chain, &mut head).await?;

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
-use borough_client::{Change, Client, Job, Json, Subscription};
+use borough_client::{Change, Client, Job, Json};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -113,9 +113,8 @@ impl Sinks {
             tracing::info!(subscription = sink.subscription, "sink started");
             let stop = &stop_all.child_token();
             let worker = client.subscription(&sink.subscription).lease(self.lease).backoff(RETRY.0, RETRY.1);
-            let result = worker
-                .run_until(sink.concurrency, stop.cancelled(), |job| sink.handle(job, &worker, stop))
-                .await;
+            let result =
+                worker.run_until(sink.concurrency, stop.cancelled(), |job| sink.handle(job, stop)).await;
             let context = || format!("sink {} stopped", sink.subscription);
             result.inspect_err(|_| stop_all.cancel()).with_context(context)?;
             if sink.gone.load(Ordering::Relaxed) { Err(anyhow!(GONE).context(context())) } else { Ok(()) }
@@ -146,32 +145,25 @@ impl Sink {
     }
 
     /// The worker logs the error and schedules the retry.
-    async fn handle(&self, job: Job, worker: &Subscription, stop: &CancellationToken) -> Result<(), String> {
+    async fn handle(&self, job: Job, stop: &CancellationToken) -> Result<(), String> {
         let change: Change<Json> = serde_json::from_str(job.event.get())
             .map_err(|error| format!("cannot decode the event: {error}"))?;
-        while let Err(error) = self.deliver(&job, &change, stop).await {
+        if let Err(error) = self.deliver(&job, &change, stop).await {
             let is_outage = error.is::<Outage>();
             let (pause, delay) = self.failures.lock().add(&job.id, is_outage, Instant::now());
             if !is_outage {
                 stop.run_until_cancelled(sleep(pause)).await;
                 return Err(format!("{error:#}; the event is kept"));
             }
-            let can_spare = Box::pin(worker.can_spare()).await;
             // A delay frees the slot for other ids. But a delayed job would leave the queue, and its id's other items overtake it.
-            let (pause, delay) = if can_spare && change.sort.is_none() {
+            let (pause, delay) = if change.sort.is_none() {
                 (pause, delay)
             } else {
                 (pause.max(delay).min(PAUSE_MAX), Duration::ZERO)
             };
-            if !can_spare {
-                tracing::warn!(subscription = self.subscription, id = job.id, "{error:#}; retrying");
-            }
-            let is_stopped = stop.run_until_cancelled(sleep(pause)).await.is_none();
-            // Below data format 4, only keeping the lease saves the attempt.
-            if can_spare || is_stopped {
-                job.mark_unstarted_for(delay);
-                return Err(format!("{error:#}; the event is not at fault, and is kept"));
-            }
+            stop.run_until_cancelled(sleep(pause)).await;
+            job.mark_unstarted_for(delay);
+            return Err(format!("{error:#}; the event is not at fault, and is kept"));
         }
         if let Some(failures) = self.failures.lock().succeed(&job.id, Instant::now()) {
             tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");

@@ -251,7 +251,7 @@ impl Worker<'_> {
         let _ = match is_fault {
             _ if jobs.is_empty() => return,
             true => self.subscription.extend_lease(&ack_ids, Duration::ZERO).await,
-            false => self.subscription.spare(&ack_ids, Duration::ZERO).await,
+            false => self.subscription.release_unstarted(&ack_ids).await,
         };
     }
 

@@ -27,8 +27,8 @@ impl Admin {
     /// Changes the options that `patch` has, and keeps the others.
     ///
     /// # Errors
-    /// [`Error::CollectionNotFound`]; [`Error::Conflict`] when the sort key differs, a subscription needs the
-    /// changes, or a node is too old.
+    /// [`Error::CollectionNotFound`]; [`Error::Conflict`] when the sort key differs, or a subscription needs
+    /// the changes.
     pub async fn patch_collection(&self, name: &str, patch: &CollectionPatch) -> Result<Collection> {
         let result = self.send_patch(name, patch).await;
         let kind = result.as_ref().err().and_then(Error::problem).and_then(|problem| problem.problem_type());
@@ -53,7 +53,7 @@ impl Admin {
     /// Starts recording a collection's changes, or stops with `None`. Its other options stay as they are.
     ///
     /// # Errors
-    /// [`Error::PreconditionFailed`] when there is no such collection; [`Error::Conflict`] when a node is too old.
+    /// [`Error::PreconditionFailed`] when there is no such collection.
     pub async fn set_changes(&self, name: &str, images: Option<Images>) -> Result<Collection> {
         self.set_option(name, "changes", serde_json::json!(images.map(ChangeOptions::from))).await
     }

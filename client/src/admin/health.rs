@@ -42,8 +42,7 @@ impl Admin {
     /// The cluster checks of `borough doctor`: the conditions, and clocks, versions, certificates and tokens.
     ///
     /// # Errors
-    /// When the request fails or times out; [`Error::Invalid`](crate::Error::Invalid) with status 404 from a router
-    /// before release 0.3.
+    /// When the request fails or times out.
     pub async fn findings(&self) -> Result<Report> {
         self.read("get findings", "findings").await
     }

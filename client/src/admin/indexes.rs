@@ -41,7 +41,7 @@ impl Admin {
     /// duplicates until it is ready. On an empty collection, the call normally returns it ready.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the name has another definition, or a node is too old.
+    /// [`Error::Conflict`] when the name has another definition, or the data format lacks its options.
     pub async fn start_index(
         &self,
         collection: &str,

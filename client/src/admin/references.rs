@@ -36,8 +36,7 @@ impl Admin {
     /// Like [`Self::create_reference`], but leaves the check of the existing documents to [`Reference::operation`].
     ///
     /// # Errors
-    /// [`Error::Invalid`] when it cannot be enforced; [`Error::Conflict`] when the name has another definition, or a
-    /// node is too old.
+    /// [`Error::Invalid`] when it cannot be enforced; [`Error::Conflict`] when the name has another definition.
     pub async fn start_reference(
         &self,
         collection: &str,
@@ -78,7 +77,7 @@ impl Admin {
     /// The references that a collection declares, oldest first.
     ///
     /// # Errors
-    /// [`Error::Invalid`] with status 404 from a router before release 0.6, or when the request fails or times out.
+    /// When the request fails or times out.
     pub async fn references(&self, collection: &str) -> Result<Vec<Reference>> {
         let operation = format!("list references of {collection}");
         let out = Outgoing::read(Method::GET, collection_target(&operation, collection)? + "/references");

@@ -16,7 +16,7 @@ impl Admin {
     /// are set.
     ///
     /// # Errors
-    /// [`Error::Conflict`] when the name belongs to a subscription of another collection, or a node is too old.
+    /// [`Error::Conflict`] when the name belongs to a subscription of another collection.
     pub async fn put_subscription(
         &self,
         name: &str,

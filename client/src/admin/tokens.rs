@@ -41,7 +41,7 @@ impl Admin {
         // Errors leave the name out, because a secret may have been given in its place.
         match self.send("revoke token".to_owned(), out).await {
             Ok(_) => Ok(true),
-            // A 404 without the field is for the route, from an older router.
+            // A 404 without the field is for a wrong path.
             Err(error)
                 if error
                     .problem()

@@ -3,7 +3,6 @@
 //! Even a direct client pulls through a router. Nodes know no tokens, so only a router can check a
 //! subscription's consumers.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -35,8 +34,6 @@ pub struct Subscription {
     name: String,
     lease: Duration,
     backoff: (Duration, Duration),
-    /// Whether the cluster is known to have the data format for `unstarted`.
-    has_unstarted: Arc<AtomicBool>,
 }
 
 /// A leased event.
@@ -81,7 +78,7 @@ impl Job {
         self.retry.get_or_init(|| Redelivery::After(delay.min(LEASE_MAX)));
     }
 
-    /// For the sinks, in a handler that then fails: the job keeps its attempt, if the cluster's data format allows it.
+    /// For the sinks, in a handler that then fails: the job keeps its attempt.
     #[doc(hidden)]
     pub fn mark_unstarted(&self) {
         self.mark_unstarted_for(Duration::ZERO);
@@ -116,7 +113,7 @@ impl Job {
 impl Subscription {
     pub(crate) fn new(core: Core, name: String) -> Self {
         let backoff = (Duration::from_millis(100), Duration::from_secs(30));
-        Self { core, name, lease: Duration::from_secs(30), backoff, has_unstarted: Arc::default() }
+        Self { core, name, lease: Duration::from_secs(30), backoff }
     }
 
     /// How long pulled events are reserved for this worker. Default: 30 seconds.
@@ -155,7 +152,7 @@ impl Subscription {
         Ok(self.post::<LeaseStatusList>("acknowledge", &body, Duration::ZERO).await?.items)
     }
 
-    /// For the sinks: [`LeaseStatusList::generation`]. `None` from a router of release 0.5 or earlier.
+    /// For the sinks: [`LeaseStatusList::generation`].
     ///
     /// # Errors
     /// [`Error::NotFound`] without the subscription, or when the request fails or times out.
@@ -175,7 +172,6 @@ impl Subscription {
     }
 
     /// Gives up to 1,000 events back for another attempt after `delay`, at most 12 hours. Returns a status for each.
-    /// This raises the cluster to data format 3.
     ///
     /// # Errors
     /// When the request as a whole fails or times out.
@@ -186,7 +182,7 @@ impl Subscription {
     }
 
     /// Gives back up to 1,000 events on which work never began. They are available at once, and this delivery counts
-    /// as no attempt. Returns a status for each. This raises the cluster to data format 4.
+    /// as no attempt. Returns a status for each.
     ///
     /// # Errors
     /// When the request as a whole fails or times out.

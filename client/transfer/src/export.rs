@@ -10,13 +10,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use crate::cli::ExportArgs;
 use crate::stdio::say;
 
-mod census;
 pub(crate) mod format;
 mod omitted;
 mod output;
 mod plain;
 
-pub use census::Census;
 use format::{Line, NamedIndex, References};
 use output::Output;
 pub use plain::one_line;
@@ -73,7 +71,7 @@ async fn single_document(
     }
     let read = client.raw(collection).batch_get([id]).deadline(PAGE_DEADLINE);
     let read = if args.stale { read.max_stale(Duration::MAX) } else { read };
-    let records = read.records().await.map_err(explain)?;
+    let records = read.records().await?;
     Ok(Some(records.into_iter().filter_map(Result::transpose).collect::<Result<_, _>>()?))
 }
 
@@ -101,7 +99,6 @@ fn targets_first(mut left: Vec<Section<'_>>) -> Vec<Section<'_>> {
 }
 
 async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Result<()> {
-    let census = Census::take(&client.admin()).await;
     let collections = match &args.collection {
         None => client.admin().collections().await?,
         Some(name) => vec![
@@ -114,11 +111,10 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     {
         anyhow::bail!(borough_proto::standby::NO_COPY);
     }
-    // The census would be out of date after a long export of an earlier collection.
     let mut sections = Vec::new();
     for details in &collections {
-        let indexes = indexes(client, details, &census).await?;
-        let references = references(client, &details.name, &census).await?;
+        let indexes = indexes(client, &details.name).await?;
+        let references = references(client, &details.name).await?;
         sections.push(Section { details, indexes, references });
     }
     let mut write = |line: Line| out.line(&serde_json::to_string(&line)?);
@@ -138,7 +134,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
             Some(records) => stream::iter(records).map(Ok).boxed(),
             None => pages(client, &details.name, args).deadline(PAGE_DEADLINE).records().boxed(),
         };
-        while let Some(record) = records.try_next().await.map_err(explain)? {
+        while let Some(record) = records.try_next().await? {
             write(Line::Record(record))?;
             documents += 1;
         }
@@ -146,16 +142,8 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     write(Line::End { collections: collections.len() as u64, documents })
 }
 
-async fn indexes(client: &Client, details: &Collection, census: &Census) -> Result<Vec<NamedIndex>> {
-    let collection = &details.name;
-    let indexes = client.admin().indexes(collection).await.map_err(|error| {
-        if omitted::is_unknown_route(&error) {
-            anyhow::anyhow!("the router is too old for a full export: upgrade it first")
-        } else {
-            error.into()
-        }
-    })?;
-    census.check(details, &indexes)?;
+async fn indexes(client: &Client, collection: &str) -> Result<Vec<NamedIndex>> {
+    let indexes = client.admin().indexes(collection).await?;
     for index in indexes.iter().filter(|index| !index.is_ready()) {
         say(&format!(
             "warning: index {} of {collection} is not ready; documents that block its build will block it after an import too",
@@ -168,8 +156,8 @@ async fn indexes(client: &Client, details: &Collection, census: &Census) -> Resu
         .collect())
 }
 
-async fn references(client: &Client, collection: &str, census: &Census) -> Result<References> {
-    let references = census.references(&client.admin(), collection).await?;
+async fn references(client: &Client, collection: &str) -> Result<References> {
+    let references = client.admin().references(collection).await?;
     for reference in
         references.iter().filter(|reference| reference.is_checking() && !reference.enforce_at_once)
     {
@@ -179,23 +167,4 @@ async fn references(client: &Client, collection: &str, census: &Census) -> Resul
         ));
     }
     Ok(references.iter().map(|reference| (reference.name.clone(), reference.definition())).collect())
-}
-
-/// Whether a router rejected a request because its version has no `full=true` and no `restore`.
-pub(crate) fn router_lacks_records(error: &Error) -> bool {
-    error.refusal().is_some_and(|refusal| {
-        let (kind, field) = (refusal.problem.problem_type(), refusal.problem.field.as_deref());
-        // Only an unknown kind of write is blamed on the write as a whole.
-        field == Some("full")
-            || (kind == Some(borough_client::ProblemType::MalformedJson) && field == Some("writes[0]"))
-    })
-}
-
-/// Replaces an old router's complaint with what to do about it.
-pub(crate) fn explain(error: Error) -> anyhow::Error {
-    if router_lacks_records(&error) {
-        anyhow::anyhow!("the router is too old to read or restore expiry times: upgrade it first")
-    } else {
-        error.into()
-    }
 }

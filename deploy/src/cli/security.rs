@@ -52,8 +52,7 @@ pub enum CertCommand {
     },
     /// Make the whole cluster refuse a certificate, and every other one with its key
     ///
-    /// Open connections are closed. This cannot be undone, so install a replacement first. It raises the data format
-    /// to 4.
+    /// Open connections are closed. This cannot be undone, so install a replacement first.
     #[command(
         after_help = "Example:\n  borough cert revoke leaked.crt --node 10.0.0.1:7070 --cert-dir certs",
         arg = super::operations::more_files()

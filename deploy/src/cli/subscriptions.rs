@@ -34,8 +34,6 @@ pub enum SubscriptionCommand {
         target: Target,
     },
     /// Queue the dead letters again, and delete them. It is safe to interrupt and repeat
-    ///
-    /// Raises the cluster to data format 3, like `borough cluster upgrade`.
     #[command(after_help = "Example:\n  borough subscription redrive mailer")]
     Redrive {
         /// Subscription name
@@ -83,13 +81,9 @@ pub struct CreateSubscriptionArgs {
     #[arg(long, value_parser = ["drop", "refuse"])]
     pub when_full: Option<String>,
     /// With --when-full drop: whether events are also dropped after 24 hours without workers [default: keep]
-    ///
-    /// keep raises the cluster to data format 6, like `borough cluster upgrade`.
     #[arg(long, value_parser = ["drop", "keep"])]
     pub when_idle: Option<String>,
     /// Let only these tokens pull and acknowledge: a token's name, jwt:SUB or jwt@ISSUER#SUB. Without it, the list stays as it is
-    ///
-    /// Raises the cluster to data format 3, like `borough cluster upgrade`.
     #[arg(long = "consumer", value_name = "NAME", value_delimiter = ',')]
     pub consumers: Vec<String>,
     /// Remove the list of consumers, so that every stored token that may read and write the collection can pull
@@ -97,8 +91,7 @@ pub struct CreateSubscriptionArgs {
     pub any_consumer: bool,
     /// Delay each document's event until the time in this field: RFC 3339 or Unix time.
     ///
-    /// A later write replaces the job, and a delete cancels it. Implies --when-full refuse, and raises the cluster to
-    /// data format 3.
+    /// A later write replaces the job, and a delete cancels it. Implies --when-full refuse.
     #[arg(long, value_name = "FIELD")]
     pub not_before: Option<String>,
     /// Remove --not-before, so that new events are delivered at once

@@ -25,7 +25,7 @@ use tokio::time::Instant;
 use tonic::Code;
 use tonic::transport::Channel;
 
-use self::operations::{admin, of_newer_route};
+use self::operations::admin;
 use crate::cli::{InitArgs, Target};
 use crate::exit::{print, say, warn};
 use crate::local_cluster::SHARDS;
@@ -72,11 +72,9 @@ fn given_token(args: &InitArgs) -> Option<String> {
 /// Raises the data format.
 ///
 /// # Errors
-/// When a node is too old or down, or the router is too old.
+/// When a node is too old or down.
 pub async fn upgrade(target: Target) -> Result<()> {
-    let FormatUpgrade { previous_format, format, .. } =
-        of_newer_route(admin(&target)?.upgrade_cluster().await)?;
-    crate::commands::rollback::warn_of_rise(previous_format, format);
+    let FormatUpgrade { previous_format, format, .. } = admin(&target)?.upgrade_cluster().await?;
     if format < CURRENT {
         warn(&format!(
             "this router is of an older release, and cannot raise the data format to {CURRENT}; upgrade it, and run \
@@ -226,12 +224,6 @@ async fn create_on(
     let exists = match node.init(request).await {
         Ok(reply) => return Ok(reply.into_inner()),
         Err(status) if status.code() == Code::AlreadyExists && (args.if_absent || is_retry) => status,
-        // Everything else in the request has been checked here, so the node misses the number of shards.
-        Err(status) if status.code() == Code::InvalidArgument && args.start_small => {
-            return Err(
-                anyhow!("{addr} is too old for --start-small; upgrade it to release 0.4 or later").into()
-            );
-        }
         Err(status) => return Err(Failure::of_call(addr, &status)),
     };
     let map = map(&mut node).await.with_context(|| format!("cannot get the cluster map from {addr}"));
@@ -250,7 +242,7 @@ async fn create_on(
 }
 
 /// The map of the cluster that the node belongs to, or is about to join: then it has none yet.
-pub async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
+async fn map(node: &mut ClusterClient<Channel>) -> Result<wire::ClusterMap> {
     let mut updates = node.watch(wire::WatchRequest::whole()).await?.into_inner();
     loop {
         let update = updates.message().await?.context("the node closed the stream")?;

@@ -113,7 +113,7 @@ fn router_certificate_expired(error: &Error) -> bool {
 
 /// A node's machine need not reach a router, so there the cluster checks are `optional`.
 async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<ClusterStatus>) {
-    // The checks run here and not in the router, which may be of an older release.
+    // The checks run here and not in the router, which may be unreachable or of the previous release.
     let (status, diagnostics, view, tokens) = tokio::join!(
         fetch(admin, "cluster"),
         fetch(admin, "diagnostics"),

@@ -5,7 +5,6 @@ use std::ops::RangeInclusive;
 use anyhow::Result;
 use borough_proto::ClusterMap;
 use borough_proto::exchange::backup::{BackupClient, BackupError, Records};
-use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 use borough_proto::key::hash_id;
 use borough_proto::positions::Positions;
@@ -178,7 +177,7 @@ impl Search {
     ) -> Result<bool> {
         let (map, number) = (client.map().await?, self.next_cut.saturating_sub(1));
         let Some(chain) = chains.iter().find(|chain| chain.cuts.contains(&number)) else { return Ok(false) };
-        if !self.is_of(&map) || !map.has(Feature::PartitionRestore) {
+        if !self.is_of(&map) {
             return Ok(false);
         }
         let Some(Ok((last, _))) = chain.read(storage, number..=number).try_next().await? else {

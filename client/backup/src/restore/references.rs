@@ -11,7 +11,6 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
-use borough_proto::format::Feature;
 use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo};
 
@@ -34,9 +33,8 @@ impl Job<'_> {
                 let reference = &self.as_restored(reference, &collection.name, restored_target.is_none());
                 match resolve(&map, reference, source, restored_target) {
                     Ok(mut info) => {
-                        info.enforce_at_once = (reference.ready || reference.enforce_at_once)
-                            && info.enforced().is_some()
-                            && map.has(Feature::LastingReferences);
+                        info.enforce_at_once =
+                            (reference.ready || reference.enforce_at_once) && info.enforced().is_some();
                         all.push(info.clone());
                         if reference.ready && restored_target.is_some() {
                             without_orphans.push(info);

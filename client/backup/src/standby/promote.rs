@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::ClusterMap;
-use borough_proto::format::Feature;
 use borough_proto::wire::standby::Phase::{Installed, Promoting};
 use borough_proto::wire::{self, IndexState, StandbyRound};
 use serde::Serialize;
@@ -46,9 +45,15 @@ impl Standby<'_> {
         let repeated = self.view().await?.is_none();
         let standby = match Box::pin(self.begin_promotion(storage, force)).await? {
             Some(view) => Box::pin(self.finish_promotion(view)).await?,
-            None => self.client.map().await?.wire().promoted.as_deref().cloned().with_context(|| {
-                format!("{NO_STANDBY}\nhint: check --router; only data format 4 records a promotion")
-            })?,
+            None => self
+                .client
+                .map()
+                .await?
+                .wire()
+                .promoted
+                .as_deref()
+                .cloned()
+                .with_context(|| format!("{NO_STANDBY}\nhint: check --router"))?,
         };
         let (map, round) = (self.client.map().await?, standby.round.clone().unwrap_or_default());
         if let Some(storage) = storage {
@@ -114,7 +119,7 @@ impl Standby<'_> {
                 check_force(&view, force)?;
             }
             if !std::mem::replace(&mut warned, true) {
-                self.warn_of_promotion(&view, is_whole);
+                self.warn_of_promotion(&view);
             }
             if is_whole {
                 self.client.advance_standby(view.round.number, Promoting).await?;
@@ -124,14 +129,11 @@ impl Standby<'_> {
         }
     }
 
-    fn warn_of_promotion(&self, View { map, round, .. }: &View, is_whole: bool) {
+    fn warn_of_promotion(&self, View { round, .. }: &View) {
         self.warn(
             "this cannot be undone: the cluster stops following its primary and accepts writes, and it will never \
              get the primary's later writes",
         );
-        if !is_whole && !map.has(Feature::ForcedPromotion) {
-            self.warn("this raises the data format to 4, so the nodes cannot be rolled back");
-        }
         let age = age(round.time_ms);
         if age < RECENT {
             self.warn(format!(
@@ -190,7 +192,7 @@ impl Standby<'_> {
 }
 
 /// Fails unless a standby that is inside a round may be promoted.
-fn check_force(View { map, restore, round, .. }: &View, force: bool) -> Result<()> {
+fn check_force(View { restore, round, .. }: &View, force: bool) -> Result<()> {
     let cut = round.cut;
     ensure!(
         round.number > 1,
@@ -203,8 +205,7 @@ fn check_force(View { map, restore, round, .. }: &View, force: bool) -> Result<(
         "cut {cut} is only partly installed; finish it with --from\nhint: if the backup is lost, --force promotes the \
          standby with {result}, and reports what may be partial"
     );
-    // An older meta leader would ignore the command.
-    Feature::ForcedPromotion.check_nodes(map.wire()).map_err(anyhow::Error::msg)
+    Ok(())
 }
 
 /// After a failback, an old promotion must not pass for the one that the caller means.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::format::Feature;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::sha256;
@@ -57,7 +56,6 @@ impl<'a> Lease<'a> {
     }
 
     async fn acquire(&self, observer: Observer<'_>) -> Result<()> {
-        Feature::Backups.check_nodes(self.client.map().await?.wire()).map_err(BackupError::Refused)?;
         let deadline = Instant::now() + self.patience;
         let mut notice = Some("waiting for another backup to this location to end");
         loop {

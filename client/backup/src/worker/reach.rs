@@ -38,27 +38,6 @@ impl Worker<'_> {
         Ok(())
     }
 
-    /// Takes a last cut in a cluster below data format 7, where a restore ends all chains. A restore is urgent, so a
-    /// failure only warns.
-    pub(crate) async fn save_changes(&self) -> Result<()> {
-        let own = Chain::newest(self.storage).await?.map(|chain| chain.name);
-        for name in self.client.map().await?.wire().backup_chains.keys() {
-            let saved = if own.as_ref() == Some(name) {
-                self.lease.hold(self.observer, Box::pin(self.extend(u64::MAX))).await.map(drop)
-            } else {
-                Err(anyhow!("it is not in {}", self.storage))
-            };
-            if let Err(error) = saved {
-                (self.observer)(Event::Warning(format!(
-                    "this restore ends chain {name}, and cannot save its latest changes there: {}; after `borough cluster \
-                     upgrade`, chains outlive a restore",
-                    without_hint(&error)
-                )));
-            }
-        }
-        Ok(())
-    }
-
     /// Takes a cut before these live collections are overwritten, because the changes that the cluster holds may be
     /// dropped. Returns the time that restores their present state, and fails if this location cannot do that.
     pub(crate) async fn cover(&self, collections: &[u32]) -> Result<u64> {

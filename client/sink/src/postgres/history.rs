@@ -31,7 +31,7 @@ const HAS_COLUMN: &str = "
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Mark {
-    /// The subscription's generation. `None` until a router has reported it; those of release 0.5 do not.
+    /// The subscription's generation. `None` in a mark that was stored without one.
     generation: Option<String>,
     /// The table's OID, which changes when it is restored from a dump.
     table: u32,

@@ -2,11 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::http_api::LeaseStatus;
 use borough_proto::limits::PULL_EVENTS_MAX;
 use futures::future::{join, join_all};
@@ -15,7 +13,6 @@ use tokio::sync::{Semaphore, SemaphorePermit, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::{Job, Redelivery, Subscription};
-use crate::admin::Admin;
 use crate::error::Result;
 
 const WAIT: Duration = Duration::from_secs(20);
@@ -124,30 +121,6 @@ impl Subscription {
         }
         Ok(None)
     }
-
-    /// Whether [`Self::spare`] costs no attempt. Raising the data format for it would end the operator's chance to roll back.
-    #[doc(hidden)]
-    pub async fn can_spare(&self) -> bool {
-        if !self.has_unstarted.load(Relaxed) {
-            let found =
-                Admin::new(self.core.clone()).whoami().await.ok().and_then(|caller| caller.data_format);
-            self.has_unstarted.fetch_or(found.is_some_and(|found| Feature::Unstarted.is_in(found)), Relaxed);
-        }
-        self.has_unstarted.load(Relaxed)
-    }
-
-    /// Gives back events that are not at fault, for another delivery after `delay`.
-    ///
-    /// # Errors
-    /// When the request as a whole fails or times out.
-    #[doc(hidden)]
-    pub async fn spare(&self, ack_ids: &[String], delay: Duration) -> Result<Vec<LeaseStatus>> {
-        if self.can_spare().await {
-            return self.release_unstarted_for(ack_ids, delay).await;
-        }
-        // This costs an attempt. The pause keeps the worker's own last pull from costing another.
-        self.extend_lease(ack_ids, delay.max(STOPPABLE_WAIT * 2)).await
-    }
 }
 
 struct Lease<'a> {
@@ -221,7 +194,9 @@ impl<'a> Batch<'a> {
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
         let result = match retry {
             Some(Redelivery::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
-            Some(Redelivery::Unstarted(delay)) => Box::pin(self.subscription.spare(ack_ids, delay)).await,
+            Some(Redelivery::Unstarted(delay)) => {
+                Box::pin(self.subscription.release_unstarted_for(ack_ids, delay)).await
+            }
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {

@@ -276,7 +276,6 @@ impl Rest {
         partition: Option<&str>,
         mut request: QueryRequest,
     ) -> Result<QueryPage> {
-        // Writes by filter must work through older routers, which refuse an unknown member.
         let preferences = request.any_order.then(|| {
             let changes: Vec<_> = request.changes.iter().map(|path| encoded(path).to_string()).collect();
             match request.strict.take() {

@@ -24,14 +24,10 @@ pub async fn settings(client: &Client, name: &str) -> Vec<String> {
     if !found.rules.is_empty() {
         omitted.push("the collection's rules".to_owned());
     }
-    let indexes = client.admin().indexes(name).await;
     if found.changes.is_some() {
         omitted.push("the `changes` option".to_owned());
-    } else if indexes.as_ref().is_err_and(is_unknown_route) {
-        // A router from before indexes does not show this option either.
-        omitted.push("any `changes` option".to_owned());
     }
-    match indexes.map(|indexes| indexes.len()) {
+    match client.admin().indexes(name).await.map(|indexes| indexes.len()) {
         Ok(0) => {}
         Ok(1) => omitted.push("1 index".to_owned()),
         Ok(count) => omitted.push(format!("{count} indexes")),
@@ -50,7 +46,7 @@ pub async fn subscriptions(client: &Client, collection: Option<&str>) -> Option<
     let found = match client.admin().subscriptions().await {
         Ok(found) => found,
         // Only a plain export gets this far, and it has already warned that it may omit settings.
-        Err(error) if matches!(error, Error::Forbidden(_)) || is_unknown_route(&error) => return None,
+        Err(Error::Forbidden(_)) => return None,
         Err(error) => return Some(format!("warning: this export omits any subscriptions ({error})")),
     };
     let names: Vec<_> = found
@@ -67,11 +63,6 @@ pub async fn subscriptions(client: &Client, collection: Option<&str>) -> Option<
     })
 }
 
-/// Whether the router is too old to have the route.
-pub fn is_unknown_route(error: &Error) -> bool {
-    matches!(error, Error::Invalid(_)) && error.status() == Some(404)
-}
-
 #[cfg(test)]
 mod tests {
     use axum::http::StatusCode;
@@ -83,8 +74,9 @@ mod tests {
 
     use super::*;
 
-    /// A client of a router that has `routes` and answers all other requests with `kind`.
-    async fn serve(routes: Router, kind: ProblemType) -> Client {
+    /// A client of a router that has `routes` and forbids all other requests.
+    async fn serve(routes: Router) -> Client {
+        let kind = ProblemType::Forbidden;
         let status = StatusCode::from_u16(kind.status()).unwrap();
         let app = routes
             .fallback(move || async move { (status, Json(Problem::new(kind, "as scripted"))) })
@@ -97,7 +89,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_only_token_is_told_what_may_be_missing() {
-        let client = serve(Router::new(), ProblemType::Forbidden).await;
+        let client = serve(Router::new()).await;
         assert_eq!(settings(&client, "c").await, ["any collection options", "any indexes", "any references"]);
         assert_eq!(subscriptions(&client, Some("c")).await, None);
     }
@@ -108,19 +100,8 @@ mod tests {
             let collection = json!({"name": "c", "sortKey": false, "requirePreconditions": false, quota: 1});
             let routes =
                 Router::new().route("/admin/v1/collections/c", get(move || async move { Json(collection) }));
-            let client = serve(routes, ProblemType::Forbidden).await;
+            let client = serve(routes).await;
             assert_eq!(settings(&client, "c").await, ["the collection's quotas", "any indexes"], "{quota}");
         }
-    }
-
-    #[tokio::test]
-    async fn a_released_router_cannot_rule_out_changes_or_indexes() {
-        let collection =
-            json!({"name": "c", "sortKey": false, "defaultTtl": null, "requirePreconditions": false});
-        let routes =
-            Router::new().route("/admin/v1/collections/c", get(move || async move { Json(collection) }));
-        let client = serve(routes, ProblemType::NotFound).await;
-        assert_eq!(settings(&client, "c").await, ["any `changes` option", "any indexes"]);
-        assert_eq!(subscriptions(&client, Some("c")).await, None);
     }
 }

@@ -11,12 +11,12 @@ use borough_proto::http_api::Record;
 use serde_json::{Map, Value};
 
 use super::output::Output;
-use super::{PAGE, PAGE_DEADLINE, omitted, router_lacks_records};
+use super::{PAGE, PAGE_DEADLINE, omitted};
 use crate::cli::ExportArgs;
 
 /// Writes the collection in hash order. Returns warnings about what the output omits.
 pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Output) -> Result<Vec<String>> {
-    let mut pages = Pages { client, name, args, token: None, old_router: false, expiring: 0 };
+    let mut pages = Pages { client, name, args, token: None, expiring: 0 };
     // The first documents decide which fields hold the keys.
     let mut documents = match super::single_document(client, name, args).await? {
         Some(records) => pages.keyed(records)?,
@@ -57,29 +57,16 @@ struct Pages<'a> {
     name: &'a str,
     args: &'a ExportArgs,
     token: Option<String>,
-    /// Checked on every page: during an upgrade one address can lead to routers of both versions.
-    old_router: bool,
     expiring: usize,
 }
 
 impl Pages<'_> {
     async fn next(&mut self) -> Result<Vec<Keyed<Json>>> {
-        let token = self.token.take();
-        let request = || {
-            let request = super::pages(self.client, self.name, self.args);
-            match &token {
-                Some(token) => request.page_token(token).deadline(PAGE_DEADLINE),
-                None => request,
-            }
-        };
-        let page = match request().records().page().await {
-            Err(error) if router_lacks_records(&error) => {
-                let page = request().stored().keyed().page().await?;
-                (self.token, self.old_router) = (page.next, true);
-                return Ok(page.items);
-            }
-            page => page?,
-        };
+        let mut request = super::pages(self.client, self.name, self.args);
+        if let Some(token) = &self.token.take() {
+            request = request.page_token(token).deadline(PAGE_DEADLINE);
+        }
+        let page = request.records().page().await?;
         self.token = page.next;
         self.keyed(page.items)
     }
@@ -94,7 +81,6 @@ impl Pages<'_> {
     async fn omitted(&self) -> Vec<String> {
         let mut omitted = Vec::new();
         match self.expiring {
-            _ if self.old_router => omitted.push("any expiry times".to_owned()),
             0 => {}
             1 => omitted.push("1 expiry time".to_owned()),
             count => omitted.push(format!("{count} expiry times")),

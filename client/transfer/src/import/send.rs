@@ -16,7 +16,6 @@ use tokio::sync::Semaphore;
 use super::compare::compare;
 use super::rows::{Body, Destination, Document, Item, Status};
 use crate::cli::ImportArgs;
-use crate::export::{explain, router_lacks_records};
 use crate::stdio::{erase_line, say};
 
 /// A batch that makes no progress for this long ends the import.
@@ -159,7 +158,6 @@ impl<'a> Sender<'a> {
             };
             let results = match results {
                 Ok(results) => results,
-                Err(error) if router_lacks_records(&error) => return Err(explain(error)),
                 Err(Error::Forbidden(_)) if action == Action::Compare => {
                     let reason = "already exists, and comparing it needs the `read` right";
                     for task in pending {

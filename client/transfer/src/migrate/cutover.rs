@@ -64,8 +64,9 @@ async fn cut_over(
         Box::pin(worker.refresh()).await?;
         require_none(&index_obstacles(migration).await?)?;
         require_none(&plan_obstacles(migration, source, &worker.tables()).await?)?;
-        worker.state.lacks_rules = Box::pin(rules::prepare(migration)).await?;
-        worker.state.lacks_references = Box::pin(references::prepare(migration)).await?;
+        let mappings = || migration.plan.collections.values();
+        worker.state.lacks_rules = mappings().any(|mapping| !mapping.rules.is_empty());
+        worker.state.lacks_references = mappings().any(|mapping| !mapping.references.is_empty());
         if verify {
             worker.verify_again();
         }

@@ -3,20 +3,18 @@
 //! Before it, they would refuse or repeat writes: the copy writes rows in any order, and PostgreSQL's own cascades arrive
 //! row by row.
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Result, bail};
 use borough_client::Error;
-use borough_client::http_api::ReferenceDefinition;
 use borough_postgres::migration::references::ForeignKeys;
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
 
 use super::Migration;
 use super::state::State;
-use crate::export::Census;
 
 /// Fails if a collection that the copy writes already enforces a reference.
 pub async fn require_unenforced(Migration { client, .. }: &Migration, collection: &str) -> Result<()> {
-    let references = Census::default().references(&client.admin(), collection).await?;
+    let references = client.admin().references(collection).await?;
     if let Some(name) = references.iter().find(|found| found.on_delete.is_some()).map(|found| &found.name) {
         bail!(
             "collection {collection} enforces a reference, but the copy writes rows in any order; \
@@ -24,20 +22,6 @@ pub async fn require_unenforced(Migration { client, .. }: &Migration, collection
         );
     }
     Ok(())
-}
-
-/// Whether the plan has references. It tries one, because a cluster that is too old must not refuse them after the switch.
-pub async fn prepare(Migration { client, plan, .. }: &Migration) -> Result<bool> {
-    if plan.collections.values().all(|mapping| mapping.references.is_empty()) {
-        return Ok(false);
-    }
-    let admin = client.admin();
-    let own = plan.sequences();
-    admin.create_reference(&own, "trial", &ReferenceDefinition::new("trial", &own)).await.context(
-        "cannot create references. If the cluster is older than release 0.6, upgrade it or remove `references` from the plan",
-    )?;
-    admin.delete_reference(&own, "trial").await?;
-    Ok(true)
 }
 
 /// Does so only once, so that repeating a command does not undo later changes. It keeps existing references.

@@ -1,7 +1,5 @@
 //! Gives the collections their rules. That follows the switch, so no rule stops the copy or lengthens the pause.
 
-use std::collections::BTreeMap;
-
 use anyhow::{Context as _, Result};
 use borough_postgres::migration::declared::Declared;
 use borough_postgres::migration::source::Source;
@@ -10,20 +8,6 @@ use futures::{TryStreamExt as _, stream};
 
 use super::state::State;
 use super::{CONCURRENCY, Migration};
-
-/// Whether the plan has rules. It tries one, because a cluster that is too old must not refuse them after the switch.
-pub async fn prepare(Migration { client, plan, .. }: &Migration) -> Result<bool> {
-    if plan.collections.values().all(|mapping| mapping.rules.is_empty()) {
-        return Ok(false);
-    }
-    let trial = BTreeMap::from([("trial".to_owned(), "id != null".to_owned())]);
-    for rules in [trial, BTreeMap::new()] {
-        client.admin().set_rules(&plan.sequences(), &rules).await.context(
-            "cannot create rules. If the cluster is older than release 0.4, upgrade it or remove `rules` from the plan",
-        )?;
-    }
-    Ok(true)
-}
 
 /// Does so only once, so that repeating a command does not undo later changes.
 pub async fn create(migration: &Migration, source: &Source) -> Result<()> {

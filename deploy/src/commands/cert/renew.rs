@@ -20,7 +20,6 @@ use borough_proto::token::now_ms;
 use borough_proto::wire::{self, certificates_client::CertificatesClient};
 use futures::future::select_ok;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Code;
 
 use crate::commands::cluster::{cause, channel};
 use crate::exit::{print, warn};
@@ -144,10 +143,6 @@ async fn call(addr: &str, dir: &Path, renewals: &[Certificate]) -> Result<wire::
     let mut client = CertificatesClient::new(channel(addr, Some(dir))?);
     match timeout(CALL_MAX, client.renew(wire::RenewRequest { renewals })).await {
         Ok(Ok(reply)) => Ok(reply.into_inner()),
-        // An older node lets only nodes call a method that it does not know.
-        Ok(Err(status)) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
-            bail!("{addr} runs a release before 0.6; upgrade it")
-        }
         Ok(Err(status)) => bail!("{addr}: {}", cause(&status)),
         Err(_) => bail!("no response from {addr}"),
     }
@@ -208,7 +203,7 @@ fn report(members: &[wire::MemberCertificate], renewed_ms: u64) -> Result<()> {
             }
             Some(known) if known.takes_renewals => "this CA could not renew its certificate",
             Some(_) => "it does not run `borough serve`, or has renew-certificates = false",
-            None => "it has not told of its certificate, so it is revoked or has yet to run release 0.6",
+            None => "it has not told of its certificate, so it may be revoked",
         };
         warn(&format!("node {node} ({addr}) was not renewed: {why}"));
         missed += 1;

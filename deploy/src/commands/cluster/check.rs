@@ -242,7 +242,7 @@ impl Hasher {
         Found { shard, verdict, hashes }
     }
 
-    /// Has the leader append a marker, and returns its index. That needs `admin`, a quorum, disk space and data format 4.
+    /// Has the leader append a marker, and returns its index. That needs `admin`, a quorum and disk space.
     async fn mark(&self, replicas: &[Replica]) -> Option<u64> {
         timeout(LIST_LIMIT, Box::pin(self.router.mark(replicas.first()?.id))).await.ok()?.ok()
     }

@@ -1,6 +1,6 @@
 //! `borough cluster events`: what has happened in the cluster recently.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use borough_proto::http_api::{ClusterEvent, format_time};
 
 use crate::cli::EventsArgs;
@@ -10,19 +10,14 @@ use crate::exit::{print, print_data, say};
 /// Prints one line for each event, the newest last, or JSON.
 ///
 /// # Errors
-/// When the router does not respond or is too old.
+/// When the router does not respond.
 pub async fn run(args: EventsArgs) -> Result<()> {
-    let list = match client(&args.target)?.admin().events().await {
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            bail!("the router is too old for this command, or --router has a wrong path: {error}")
-        }
-        result => result?,
-    };
+    let list = client(&args.target)?.admin().events().await?;
     if args.json {
         return print_data(&format!("{}\n", serde_json::to_string(&list)?));
     }
     for node in &list.unreachable {
-        say(&format!("warning: node {node} did not respond or runs an older version; events may be missing"));
+        say(&format!("warning: node {node} did not respond; events may be missing"));
     }
     print(&list.items.iter().rev().map(line).collect::<String>())
 }

@@ -19,7 +19,7 @@ pub async fn run(args: HotArgs) -> Result<()> {
     }
     let hot: HotKeys = serde_json::from_slice(&json).context("cannot parse the hot keys")?;
     for node in &hot.unreachable {
-        say(&format!("warning: node {node} did not respond or runs an older version; its keys are missing"));
+        say(&format!("warning: node {node} did not respond; its keys are missing"));
     }
     if hot.items.is_empty() {
         return print("no key had enough requests in the last 10 seconds\n");

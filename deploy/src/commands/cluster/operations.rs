@@ -84,7 +84,7 @@ fn agreed() -> Result<bool> {
 pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let before = client(&args.target)?.admin().status().await.ok().map(|status| status.replication_factor);
-    let started = of_newer_route(admin.set_replicas(args.replicas).await)?;
+    let started = admin.set_replicas(args.replicas).await?;
     if let Some(warning) = replicas_warning(before, args.replicas) {
         warn(&warning);
     }
@@ -98,7 +98,7 @@ pub(crate) async fn set_replicas(args: SetReplicasArgs) -> Result<()> {
 pub(crate) async fn set_engine(args: SetEngineArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let engine = StorageEngine::named(&args.engine).context("the engine must be sled or fjall")?;
-    let started = of_newer_route(admin.set_engine(engine).await)?;
+    let started = admin.set_engine(engine).await?;
     if args.wait { watch(&admin, started).await } else { told(&started) }
 }
 
@@ -108,22 +108,12 @@ pub(crate) async fn set_engine(args: SetEngineArgs) -> Result<()> {
 /// When the cluster refuses or, with `--wait`, the purge does not complete.
 pub(crate) async fn purge(args: PurgeArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let started = of_newer_route(admin.purge().await)?;
+    let started = admin.purge().await?;
     if !args.wait {
         return told(&started);
     }
     watch(&admin, started).await?;
     print(&super::status::erased_through(&admin.describe_cluster().await?))
-}
-
-/// Explains the 404 of a route that older routers lack.
-pub(in crate::commands) fn of_newer_route<T>(result: Result<T, Error>) -> Result<T> {
-    match result {
-        Err(error) if error.problem().is_some_and(|problem| problem.status == 404) => {
-            bail!("the router is too old for this command, or --router has a wrong path: {error}")
-        }
-        result => Ok(result?),
-    }
 }
 
 fn replicas_warning(before: Option<u32>, after: u32) -> Option<String> {

@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 use borough_proto::conditions::text::duration;
 use borough_proto::http_api::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPlan, format_time};
 
-use super::operations::{admin, of_newer_route, told, watch};
+use super::operations::{admin, told, watch};
 use crate::cli::RepairTimeArgs;
 use crate::exit::print;
 use crate::terminal::confirm;
@@ -15,7 +15,7 @@ use crate::terminal::confirm;
 /// When the clocks disagree, the cluster refuses or, with `--wait`, the repair does not complete.
 pub(crate) async fn run(args: RepairTimeArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let plan = of_newer_route(admin.time_repair_plan().await)?;
+    let plan = admin.time_repair_plan().await?;
     let difference_ms = plan.time_ms.abs_diff(borough_proto::token::now_ms());
     if difference_ms > TIME_AHEAD_MS_MAX {
         bail!(
@@ -52,12 +52,6 @@ fn agreed() -> Result<bool> {
 
 fn effects(plan: &TimeRepairPlan, ttl_max_ms: u64) -> String {
     let (ahead, ttl_max) = (duration(plan.ahead_ms / 1000), duration(ttl_max_ms.min(plan.ahead_ms) / 1000));
-    let tokens = if plan.repairs_tokens {
-        "Those that were created at a future time start their lifetime again now."
-    } else {
-        "Below data format 6, those that were created at a future time expire late.\n  \
-         Find them with `borough token list`, and revoke them."
-    };
     format!(
         "Stored times are up to {ahead} ahead, in {} shards. The repair sets them back to {}.
 
@@ -72,7 +66,7 @@ Jobs
 Idempotency keys
   Stored keys are kept for their full time from now. Keys that the wrong time has removed stay gone.
 Tokens
-  {tokens}
+  Those that were created at a future time start their lifetime again now.
 
 ",
         plan.shards.len(),

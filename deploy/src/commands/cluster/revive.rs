@@ -6,11 +6,10 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use borough_client::Admin;
 use borough_proto::escape;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{DoubtfulTransaction, Revival, RevivalDocument, Revive, RevivedShard};
 use tokio::time::{Instant, sleep};
 
-use super::operations::{SILENCE_MAX, admin, of_newer_route};
+use super::operations::{SILENCE_MAX, admin};
 use crate::cli::ReviveArgs;
 use crate::exit::print;
 use crate::terminal::confirm;
@@ -23,7 +22,7 @@ pub(crate) async fn run(args: ReviveArgs) -> Result<()> {
     let admin = admin(&args.target)?;
     let mut request = Revive::new(args.nodes.iter().copied());
     request.allow_empty = args.allow_empty;
-    let preview = of_newer_route(admin.revival(&request).await)?;
+    let preview = admin.revival(&request).await?;
     let empty = empty_shards(&preview);
     if preview.state == "preview" {
         eprintln!("{}", effects(&preview));
@@ -89,13 +88,11 @@ fn effects(preview: &Revival) -> String {
 {}
 Transactions across shards that involve these may become partial, and unique values may be duplicated.
 The report lists both. Watches of these hashes expire, and the next backup is a full one.
-If the data format is below {format}, it rises to {format}, which ends rollback to earlier releases.
 
 The lost nodes must stay off. Those that reach only each other can still accept writes, which are lost.
 ",
         nodes(preview),
         shards(preview),
-        format = Feature::Revival.format()
     )
 }
 

@@ -31,12 +31,10 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
         say(&format!("warning: {warning}"));
     }
     for (name, _) in select {
-        let total: Option<u64> = items.iter().filter_map(|item| item.skipped.get(name).copied()).sum();
-        match total {
-            Some(0) => {}
-            Some(1) => say(&format!("warning: {name} skipped 1 value that is not a number")),
-            Some(count) => say(&format!("warning: {name} skipped {count} values that are not numbers")),
-            None => say(&format!("warning: {name} may have skipped values; older nodes do not count them")),
+        match items.iter().filter_map(|item| *item.skipped.get(name)?).sum::<u64>() {
+            0 => {}
+            1 => say(&format!("warning: {name} skipped 1 value that is not a number")),
+            count => say(&format!("warning: {name} skipped {count} values that are not numbers")),
         }
     }
     Ok(())

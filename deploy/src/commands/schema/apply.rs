@@ -6,10 +6,8 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use borough_client::{Admin, Error};
-use borough_proto::format::Feature;
 use borough_proto::http_api::{CollectionOptions, CollectionPatch};
 use borough_proto::query::conflict;
-use borough_transfer::export::Census;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -43,14 +41,11 @@ mod write;
 pub async fn run(args: ApplyArgs) -> Result<()> {
     let (admin, prefix) = (admin(&args.target)?, args.prefix.as_deref().unwrap_or_default());
     let Some(path) = &args.file else {
-        let census = Census::take(&admin).await;
-        let own = load(&admin, &census, |name| name.starts_with(prefix)).await?.0.without_prefix(prefix);
+        let own = load(&admin, |name| name.starts_with(prefix)).await?.0.without_prefix(prefix);
         return print_data(&if args.json { write::json(&own) } else { write::toml(&own) });
     };
     let wanted = read_file(path)?.with_prefix(prefix);
-    require_references(&admin, &wanted).await?;
-    // Another run may be deleting what a census counts. An older router refuses new definitions by itself.
-    let (current, mut usage) = load(&admin, &Census::default(), |name| wanted.mentions(name)).await?;
+    let (current, mut usage) = load(&admin, |name| wanted.mentions(name)).await?;
     if args.prune {
         usage.inspect_unlisted(&client(&args.target)?, &wanted, &current).await?;
     }
@@ -91,25 +86,8 @@ fn read_file(path: &Path) -> Result<Definitions> {
     read::parse(&text, is_json).with_context(|| format!("cannot use {name}"))
 }
 
-/// An older router would refuse a reference only after the file's collections were created.
-async fn require_references(admin: &Admin, wanted: &Definitions) -> Result<()> {
-    let referring = wanted.collections.iter().find(|(_, collection)| !collection.references.is_empty());
-    let Some((name, _)) = referring else { return Ok(()) };
-    let is_unknown =
-        matches!(admin.references(name).await, Err(error @ Error::Invalid(_)) if error.status() == Some(404));
-    ensure!(
-        !is_unknown,
-        "nothing was changed: the router is too old for references, or --router has a wrong path"
-    );
-    Ok(())
-}
-
 /// The cluster's definitions, with the indexes and references of the collections that `matters` selects.
-async fn load(
-    admin: &Admin,
-    census: &Census,
-    matters: impl Fn(&str) -> bool,
-) -> Result<(Definitions, Usage)> {
+async fn load(admin: &Admin, matters: impl Fn(&str) -> bool) -> Result<(Definitions, Usage)> {
     let (mut found, mut usage) = (Definitions::default(), Usage::default());
     // Subscriptions come first, so that the collections of those that are being created now are listed too.
     for status in admin.subscriptions().await? {
@@ -123,8 +101,7 @@ async fn load(
         };
         let mut references = Vec::new();
         if matters(name) {
-            census.check(&details, &indexes)?;
-            references = match census.references(admin, name).await {
+            references = match admin.references(name).await {
                 Err(Error::CollectionNotFound(_)) => continue,
                 references => references?,
             };
@@ -139,10 +116,6 @@ async fn load(
         let references = references.iter().map(|it| (it.name.clone(), it.definition())).collect();
         let options = definitions::options_of(&details)?;
         found.collections.insert(name.clone(), definitions::Collection { options, indexes, references });
-    }
-    if found.collections.values().any(|collection| !collection.references.is_empty()) {
-        let format = admin.whoami().await?.data_format;
-        usage.references_last = format.is_some_and(|format| Feature::LastingReferences.is_in(format));
     }
     Ok((found, usage))
 }

@@ -64,7 +64,7 @@ fn check_shares(status: &ClusterDetails, new_nodes: &[u64]) -> Result<()> {
         if node.replicas == 0 {
             bail!(
                 "node {} has no replica, and no growth is under way\nhint: run `borough doctor`, and check that \
-                 automatic splits and rebalancing are on, and that all nodes run release 0.6 or later",
+                 automatic splits and rebalancing are on",
                 node.id
             );
         }

@@ -141,11 +141,7 @@ fn check(status: &ClusterDetails, to: usize) -> Result<()> {
         status.standby.is_none(),
         "this cluster is a standby; its shards can change after `borough standby promote`"
     );
-    let split_bytes = match status.split_bytes {
-        None => bail!("the cluster is too old for --to; upgrade its nodes, or name one shard at a time"),
-        Some(0) => return Ok(()),
-        Some(bytes) => bytes,
-    };
+    let Some(split_bytes) = status.split_bytes.filter(|&bytes| bytes > 0) else { return Ok(()) };
     let members =
         status.base.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
     let rules = SplitRules {
@@ -228,7 +224,6 @@ mod tests {
         let refusal = |split_bytes| check(&status(split_bytes, 0), 1).err().map(|error| error.to_string());
         assert!(refusal(Some(3000)).unwrap().contains("splits above 2.93 KiB; merge to 2 instead"));
         assert_eq!([refusal(Some(4000)), refusal(Some(0))], [None, None]);
-        assert!(refusal(None).unwrap().contains("too old"));
     }
 
     #[test]

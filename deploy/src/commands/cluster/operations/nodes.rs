@@ -5,8 +5,6 @@ use std::time::Duration;
 use anyhow::{Result, bail, ensure};
 use borough_client::Admin;
 use borough_proto::conditions::LOST_SHARD_REMEDY;
-use borough_proto::diagnostics::Diagnostics;
-use borough_proto::format::Feature;
 use borough_proto::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
@@ -61,8 +59,7 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool
     let members =
         || before.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
     let replicas = before.replication_factor as usize;
-    let count = members().count();
-    let needed = if count < replicas && can_force(admin).await? { count } else { replicas };
+    let needed = members().count().min(replicas);
     let after = members().filter(|node| node.id == old || node.state != "down").count();
     ensure!(
         after >= needed,
@@ -89,11 +86,6 @@ pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool
             Err(_) => {}
         }
     }
-}
-
-async fn can_force(admin: &Admin) -> Result<bool> {
-    let found: Diagnostics = serde_json::from_slice(&admin.get("diagnostics").await?)?;
-    Ok(found.data_format.is_some_and(|format| Feature::ForcedRemoval.is_in(format)))
 }
 
 #[cfg(test)]

@@ -271,7 +271,6 @@ impl Plan {
             let (collection, name, mut definition) = (owner.to_owned(), name.clone(), definition.clone());
             let is_unenforced = usage.unenforced.contains(&(collection.clone(), name.clone()));
             let starts = definition.accepts_orphans() && is_unenforced;
-            let may_change = usage.references_last || definition.accepts_orphans();
             match found {
                 None => self.add(
                     Action::PutReference { collection, name, definition },
@@ -279,7 +278,7 @@ impl Plan {
                     details,
                 ),
                 Some(found) if found.is_same_as(&definition) && !starts => {}
-                Some(found) if may_change && checks_alike(found, &definition) => self.add(
+                Some(found) if checks_alike(found, &definition) => self.add(
                     Action::PutReference { collection, name, definition },
                     format!("change {subject}"),
                     details,
@@ -287,7 +286,7 @@ impl Plan {
                 Some(found) if prune => {
                     let was_enforced = found.on_delete.is_some() && !is_unenforced;
                     let binds = definition.on_delete.is_some() && definition.enforce_at_once != Some(false);
-                    if may_change && was_enforced && binds {
+                    if was_enforced && binds {
                         definition.enforce_at_once = Some(true);
                         self.warnings
                             .push(format!("{subject} is not enforced for a moment while it is replaced"));

@@ -337,12 +337,12 @@ fn references_read_back_take_the_prefix_and_follow_all_collections() {
 fn only_pruning_replaces_or_deletes_a_reference() {
     assert_eq!(planned_for_tickets(&TICKETS.replace("\"ticket\"", "\".ticket\""), true), "");
     let changed = TICKETS.replace("cascade", "restrict");
+    assert!(planned_for_tickets(&changed, false).starts_with("change reference comments/ticket: "));
+    let changed = TICKETS.replace("field = \"ticket\"", "field = \"issue\"");
     assert!(planned_for_tickets(&changed, false).ends_with("--prune replaces it"));
-    assert_eq!(
-        planned_for_tickets(&changed, true),
-        "replace reference comments/ticket: field = \"ticket\", to = \"tickets\", onDelete = \"restrict\"\n\
-         once replaced, reference comments/ticket is not enforced until its documents are checked again"
-    );
+    let replaced = planned_for_tickets(&changed, true);
+    assert!(replaced.starts_with("replace reference comments/ticket: field = \"issue\""), "{replaced}");
+    assert!(replaced.ends_with("is not enforced for a moment while it is replaced"), "{replaced}");
     let bare = "[collections.comments]\nsortKey = true";
     assert_eq!(planned_for_tickets(bare, false).matches("keep reference comments/").count(), 2);
     assert_eq!(

@@ -20,8 +20,6 @@ pub struct Usage {
     pub checking: BTreeSet<(String, String)>,
     /// The collections and names of the references that are not enforced until their running check ends.
     pub unenforced: BTreeSet<(String, String)>,
-    /// Whether the data format lets a reference stay enforced while it changes.
-    pub references_last: bool,
     /// The collections and paths of fields that the file gives another type, and that no document has.
     pub unused_fields: BTreeSet<(String, String)>,
     /// The subscriptions that migrations keep for the way back to PostgreSQL.
