@@ -95,7 +95,7 @@ spec:
           ports:
             - {name: grpc, containerPort: 7070}
             - {name: admin, containerPort: 7071}
-          # Passes before the data is open. The hour is for a rollback to release 0.3, which answers only afterwards.
+          # Passes before the data is open.
           startupProbe:
             httpGet: {path: /livez, port: admin}
             periodSeconds: 2

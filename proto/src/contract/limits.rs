@@ -12,7 +12,7 @@ pub const DOCUMENT_BYTES_MAX: usize = 1 << 20;
 pub const BATCH_BYTES_MAX: usize = 8 << 20;
 /// Deepest nesting of arrays and objects in a document or patch.
 pub const DOCUMENT_DEPTH_MAX: usize = 100;
-/// Most operations in `:batchGet` or `:batchWrite`, and in `:transact` below data format 4.
+/// Most operations in `:batchGet` or `:batchWrite`.
 pub const BATCH_ITEMS_MAX: usize = 100;
 /// Most operations in `:transact`.
 pub const TRANSACTION_OPS_MAX: usize = 1000;

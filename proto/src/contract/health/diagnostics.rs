@@ -21,7 +21,7 @@ pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(10);
 pub struct HotKeys {
     /// The busiest first.
     pub items: Vec<HotKey>,
-    /// Nodes that did not respond or run an older version.
+    /// Nodes that did not respond.
     pub unreachable: Vec<u64>,
 }
 
@@ -81,22 +81,21 @@ pub struct QueryShape {
 #[non_exhaustive]
 pub struct Diagnostics {
     pub router_version: String,
-    /// Routers before release 0.6 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Build, required = false))]
     pub router_build: Option<Build>,
-    /// The cluster's data format. Routers before release 0.3 do not report it.
+    /// The cluster's data format.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u32, required = false))]
     pub data_format: Option<u32>,
-    /// The router's system clock, in milliseconds since the Unix epoch. Routers before release 0.5 do not report it.
+    /// The router's system clock, in milliseconds since the Unix epoch.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
     pub router_clock_ms: Option<u64>,
     /// The state of the router that responded.
     pub router_tls: Exposure,
     pub nodes: Vec<NodeDiagnostics>,
-    /// Nodes that did not respond or run an older version.
+    /// Nodes that did not respond.
     pub unreachable: Vec<u64>,
 }
 
@@ -123,7 +122,6 @@ pub struct NodeDiagnostics {
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub reclaim_blocked: bool,
     pub tls: Exposure,
-    /// Absent for nodes of an older version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = IdempotencyKeys, required = false))]
     pub idempotency: Option<IdempotencyKeys>,
@@ -155,7 +153,6 @@ pub struct NodeDiagnostics {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = EmbeddedRouter, required = false))]
     pub router: Option<EmbeddedRouter>,
-    /// Nodes before release 0.6 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Build, required = false))]
     pub build: Option<Build>,
@@ -254,7 +251,6 @@ pub struct Certificate {
     pub purpose: String,
     /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
-    /// Processes before release 0.6 report none of the following.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub subject: String,
@@ -273,7 +269,7 @@ pub struct Certificate {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub is_renewed: bool,
-    /// How long the certificate that expires at that time is valid in all. Since release 0.7.
+    /// How long the certificate that expires at that time is valid in all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lifetime_ms: Option<u64>,
 }

@@ -330,7 +330,7 @@ pub struct ClusterStatus {
 pub struct NodeStatus {
     pub id: u64,
     pub addr: String,
-    /// The `host:port` of its admin listener; empty if the cluster runs an older version.
+    /// The `host:port` of its admin listener.
     #[serde(default)]
     pub admin_addr: String,
     pub zone: String,

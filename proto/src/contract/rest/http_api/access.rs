@@ -17,7 +17,7 @@ pub const TOKEN_PREFIX: &str = "bo_";
 pub struct TokenRequest {
     /// 1 to 64 letters, digits and `._@-`.
     pub name: String,
-    /// `read`, `write`, `admin`, or a part of `admin`: `monitor`, `backup` or `schema`. Those raise the data format to 4.
+    /// `read`, `write`, `admin`, or a part of `admin`: `monitor`, `backup` or `schema`.
     pub rights: Vec<String>,
     /// Restricts the token to these collections.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -149,7 +149,7 @@ pub struct Whoami {
     pub tokens_required: bool,
     /// Whether nodes and routers that other machines can reach refuse to start without TLS.
     pub guarded: bool,
-    /// The cluster's data format. Absent while the router has no cluster map, and before release 0.4.
+    /// The cluster's data format. Absent while the router has no cluster map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_format: Option<u32>,
 }

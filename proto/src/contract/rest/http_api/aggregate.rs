@@ -145,7 +145,6 @@ pub struct AggregateItem {
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document))]
     pub values: BTreeMap<String, Box<RawValue>>,
     /// For each sum or mean that left out values other than null, such as the string `"n/a"`: how many.
-    /// The count is null if a node of release 0.4 may have left out some.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub skipped: BTreeMap<String, Option<u64>>,
 }

@@ -18,7 +18,7 @@ pub const EVENTS_MAX: usize = 500;
 pub struct ClusterDetails {
     #[serde(flatten)]
     pub base: ClusterStatus,
-    /// By operation id, the `COLLECTION/INDEX` of each index build. Below data format 5, only while the index exists.
+    /// By operation id, the `COLLECTION/INDEX` of each index build.
     #[serde(default, rename = "indexBuilds", skip_serializing_if = "BTreeMap::is_empty")]
     pub index_builds: BTreeMap<String, String>,
     /// The newest finished backup.
@@ -30,10 +30,10 @@ pub struct ClusterDetails {
     /// The progress of each node whose state is `starting`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub starting: Vec<StartProgress>,
-    /// Errors first. `None` from a cluster before release 0.3.
+    /// Errors first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub conditions: Option<Vec<Condition>>,
-    /// The storage engine of new nodes: `sled` or `fjall`. `None` below data format 4.
+    /// The storage engine of new nodes: `sled` or `fjall`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub engine: Option<String>,
     /// Whether the cluster was created with `--start-small`, however many shards it has now.
@@ -42,28 +42,28 @@ pub struct ClusterDetails {
     /// The routers inside the nodes that are up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routers: Vec<EmbeddedRouter>,
-    /// By collection, the number of rules and indexes that a router before release 0.4 does not show.
+    /// By collection, the number of rules and indexes that need data format 4. `borough export` of release 0.7 reads it.
     #[serde(default, rename = "format4Definitions", skip_serializing_if = "BTreeMap::is_empty")]
     pub format4_definitions: BTreeMap<String, u64>,
     /// An RFC 3339 time: no member's files hold what was deleted before it. `None` until a purge is done.
     #[serde(default, rename = "erasedThrough", skip_serializing_if = "Option::is_none")]
     pub erased_through: Option<String>,
-    /// A sentence for people that says which failures the cluster survives now. `None` before release 0.5.
+    /// A sentence for people that says which failures the cluster survives now.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub survives: Option<String>,
-    /// How many nodes may fail now, whichever they are, while the rest keep serving. `None` before release 0.6.
+    /// How many nodes may fail now, whichever they are, while the rest keep serving.
     #[serde(default, rename = "spareNodes", skip_serializing_if = "Option::is_none")]
     pub spare_nodes: Option<u64>,
-    /// The meta leader's `placement.split-bytes`, or 0 if automatic splits are off. `None` before release 0.5.
+    /// The meta leader's `placement.split-bytes`, or 0 if automatic splits are off.
     #[serde(default, rename = "splitBytes", skip_serializing_if = "Option::is_none")]
     pub split_bytes: Option<u64>,
     /// The meta leader's `placement.first-split-bytes`, if it has a value.
     #[serde(default, rename = "firstSplitBytes", skip_serializing_if = "Option::is_none")]
     pub first_split_bytes: Option<u64>,
-    /// By shard id, about what it stores besides its documents. Empty before release 0.6.
+    /// By shard id, about what it stores besides its documents.
     #[serde(default, rename = "otherBytes", skip_serializing_if = "BTreeMap::is_empty")]
     pub other_bytes: BTreeMap<String, u64>,
-    /// Present while new nodes are getting their share of the data. `None` before release 0.6.
+    /// Present while new nodes are getting their share of the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub growth: Option<Growth>,
 }
@@ -211,6 +211,6 @@ pub struct ClusterEvent {
 pub struct ClusterEventList {
     /// The newest first.
     pub items: Vec<ClusterEvent>,
-    /// Nodes that did not respond or run an older version.
+    /// Nodes that did not respond.
     pub unreachable: Vec<u64>,
 }

@@ -28,20 +28,19 @@ pub struct SubscriptionOptions {
     #[serde(default)]
     pub when_full: WhenFull,
     /// With a `whenFull` of `drop`: what happens to events after 24 hours without workers. Absent (`None`) keeps the
-    /// choice, which is `keep` at first. `null` (`Some(None)`) means `drop`. `keep` raises the cluster to data format 6.
+    /// choice, which is `keep` at first. `null` (`Some(None)`) means `drop`.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<WhenIdle>))]
     pub when_idle: Option<Option<WhenIdle>>,
     /// The only callers that may pull and acknowledge: 1 to 32 token names, or `jwt:SUB` for a JWT. They still need
-    /// `read` on the collection. Absent (`None`) keeps the list, and `null` (`Some(None)`) removes it. Setting it
-    /// raises the cluster to data format 3, after which nodes cannot be rolled back to an older release.
+    /// `read` on the collection. Absent (`None`) keeps the list, and `null` (`Some(None)`) removes it.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<String>>))]
     pub consumers: Option<Option<Vec<String>>>,
     /// The field, such as `runAt`, with the time before which a document's event is not delivered: RFC 3339, a common
     /// variant or Unix time. A write with any other value but `null` gets 400. A later write replaces that job, and a
     /// delete or an expiry cancels it. Removals are then not delivered, and `whenFull` is always `refuse`. Absent (`None`)
-    /// keeps the field, and `null` (`Some(None)`) removes it. Setting it raises the cluster to data format 3.
+    /// keeps the field, and `null` (`Some(None)`) removes it.
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub not_before: Option<Option<String>>,
@@ -243,10 +242,10 @@ pub struct ExtendLeaseRequest {
     /// The leases end this long from now. `0s` gives the events back, as a failed attempt unless they are `unstarted`.
     pub lease: String,
     /// With a `lease` of `0s`: the pause before the next attempt, in place of the subscription's `retryDelay`. At most
-    /// 12 hours. Using it raises the cluster to data format 3.
+    /// 12 hours.
     pub delay: Option<String>,
     /// With a `lease` of `0s`: work on the events never began. This delivery then counts as no attempt, and they are
-    /// available at once unless there is a `delay`. Using it raises the cluster to data format 4.
+    /// available at once unless there is a `delay`.
     #[serde(default)]
     pub unstarted: bool,
 }

@@ -41,7 +41,7 @@ pub struct TimeRepairPlan {
     pub ahead_ms: u64,
     /// The shards whose time is ahead.
     pub shards: Vec<u32>,
-    /// Whether tokens that were created at a future time start their lifetime again. It needs data format 6.
+    /// Whether tokens that were created at a future time start their lifetime again.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required = false))]
     pub repairs_tokens: bool,
