@@ -13,11 +13,9 @@ mod processes;
 #[cfg(test)]
 mod tests;
 
-/// The `doctor` of a release before 0.4 looks for these words, and routers of those releases send nothing else.
-pub(crate) const NODE_CERTIFICATE_EXPIRED: &str = "the node's certificate has expired";
-/// The checks that follow from the status document of any release.
+/// The checks that follow from the status document.
 const STATUS_CHECKS: [&str; 5] = ["nodes", "shards", "redundancy", "zones", "operations"];
-/// The checks that follow from the diagnostics of any release.
+/// The checks that follow from the diagnostics.
 const NODE_CHECKS: [&str; 3] = ["engines", "disks", "retries"];
 
 /// The result of a check.
@@ -97,21 +95,6 @@ impl Evidence {
             router_certificate_expired: false,
         }
     }
-
-    /// Whether the router failed because node certificates have expired.
-    fn blames_expired_certificate(&self) -> bool {
-        // Routers before release 0.4 say it only in words.
-        self.certificate_expired.unwrap_or_else(|| {
-            let errors = [self.status.as_ref().err(), self.diagnostics.as_ref().err()];
-            errors.into_iter().flatten().any(|error| error.contains(NODE_CERTIFICATE_EXPIRED))
-        })
-    }
-}
-
-/// Whether a router accepts only `admin`. One that knows `monitor` names that right too. Released routers say which
-/// rights would do only in words.
-fn needs_admin(error: &str) -> bool {
-    error.split_once(r#"lacks the right "admin""#).is_some_and(|(_, rest)| !rest.starts_with(" or "))
 }
 
 impl Report {
@@ -214,7 +197,7 @@ impl Report {
 
     fn check_evidence(&mut self, evidence: &Evidence) {
         match (&evidence.status, &evidence.diagnostics) {
-            (Err(_), _) if evidence.blames_expired_certificate() => self.add(
+            (Err(_), _) if evidence.certificate_expired == Some(true) => self.add(
                 Level::Error,
                 "the router reaches no node, because node certificates have expired",
                 certificate::renew("node"),
@@ -227,11 +210,6 @@ impl Report {
                     certificate::RENEW_ALL,
                     certificate::renew("router")
                 ),
-            ),
-            (Err(error), Err(_)) if needs_admin(error) => self.add(
-                Level::Error,
-                format!("cannot check the cluster: {error}"),
-                "a router of 0.3 or earlier needs a token with the right `admin`; pass one, or upgrade the router",
             ),
             (Err(error), Err(_)) => self.add(
                 Level::Error,
@@ -252,7 +230,7 @@ impl Report {
             (Ok(_), Err(error)) => self.add(
                 Level::Warning,
                 format!("cannot check clocks, disks and certificates: {error}"),
-                "upgrade the router if it runs an older version",
+                "run the command again, and see the router's log if it keeps failing",
             ),
             (Ok(_), Ok(_)) => {}
         }
@@ -284,7 +262,7 @@ impl Report {
     }
 }
 
-/// The meta leader lacks these for nodes of an older release, and without one nobody else reports them.
+/// Without a meta leader, nobody else reports them.
 fn add_node_conditions(raised: &mut Vec<Condition>, diagnostics: Option<&Diagnostics>, nodes: &[NodeStatus]) {
     for node in diagnostics.iter().flat_map(|found| &found.nodes) {
         let held_bytes = nodes.iter().find(|status| status.id == node.id).map_or(0, |status| status.bytes);
@@ -292,7 +270,7 @@ fn add_node_conditions(raised: &mut Vec<Condition>, diagnostics: Option<&Diagnos
     }
 }
 
-/// A meta leader before release 0.6 does not raise these.
+/// For a caller who may list the tokens, these need no meta leader.
 fn token_conditions(tokens: &TokenList, now_ms: u64) -> Vec<Condition> {
     let info = |token: &Token| wire::TokenInfo {
         name: token.name.clone(),

@@ -130,7 +130,7 @@ impl ClusterTls {
             }
             Some(rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
-            )) => (crate::doctor::NODE_CERTIFICATE_EXPIRED.to_owned(), Some(CertificateFault::Expired)),
+            )) => ("the node's certificate has expired".to_owned(), Some(CertificateFault::Expired)),
             Some(other @ rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
                 (other.to_string(), Some(CertificateFault::OtherCa))
             }

@@ -273,26 +273,15 @@ fn an_expired_https_certificate_is_named_instead_of_the_routers_address() {
 }
 
 #[test]
-fn the_words_of_an_error_count_only_if_it_is_from_an_older_router() {
+fn the_words_of_an_error_do_not_count() {
     for (error, certificate_expired, expected) in [
         ("reworded", Some(true), true),
-        (NODE_CERTIFICATE_EXPIRED, Some(false), false),
-        ("TLS handshake failed: the node's certificate has expired", None, true),
+        ("TLS handshake failed: the node's certificate has expired", None, false),
         ("timed out", None, false),
     ] {
         let evidence =
             Evidence { certificate_expired, ..Evidence::new(Err(error.into()), Err(error.into())) };
         let findings = Report::of_cluster(&evidence, DAY_MS).findings;
         assert_eq!(findings[0].problem.contains("node certificates have expired"), expected, "{findings:?}");
-    }
-}
-
-#[test]
-fn a_router_without_the_monitor_right_needs_an_admin_token() {
-    for (rights, is_old) in [(r#""admin""#, true), (r#""admin" or "monitor""#, false)] {
-        let error = format!(r#"token "monitor" lacks the right {rights}"#);
-        let report = Report::of_cluster(&Evidence::new(Err(error.clone()), Err(error)), DAY_MS);
-        let fix = &report.findings[0].fix;
-        assert_eq!(fix.contains("0.3 or earlier needs a token with the right `admin`"), is_old, "{fix}");
     }
 }
