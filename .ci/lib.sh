@@ -117,7 +117,7 @@ workspace=(--workspace --all-features --locked)
 # shellcheck disable=SC2034
 deferred=(
   slow::{defects,preload}:: slow::remedies::{for_one_node,for_several_nodes}
-  slow::lifecycle::{identity,operator_faults,readiness,serve_faults,slow_start}:: slow::lifecycle::rollback_warnings::so_does
+  slow::lifecycle::{identity,operator_faults,readiness,serve_faults,slow_start}::
   slow::load::{costly::,embedded::flood::,tenants::tenants_cannot}
   slow::outages::{lost_quorum,relay,slow_links}::
   slow::placement::{growth,locality,moves::settings,replica_count}:: slow::placement::moves::moves_survive

@@ -90,23 +90,6 @@ pub fn release(number: &str) -> anyhow::Result<PathBuf> {
     named(&variable).with_context(|| format!("{variable} is not set"))
 }
 
-/// Whether `path` is a build from before data format 2. Releases 0.1 and 0.2 print the same version, so this asks for
-/// a command that came with that format.
-pub fn lacks_format_2(path: &Path) -> bool {
-    lacks_command(path, "index")
-}
-
-/// Whether `path` is a build from before data format 3.
-pub fn lacks_format_3(path: &Path) -> bool {
-    lacks_command(path, "standby")
-}
-
-fn lacks_command(path: &Path, command: &str) -> bool {
-    const USAGE_ERROR: i32 = 2;
-    let help = Command::new(path).args([command, "--help"]).output();
-    help.is_ok_and(|output| output.status.code() == Some(USAGE_ERROR))
-}
-
 /// Whether `path` is a file that can be run.
 ///
 /// # Errors

@@ -12,7 +12,6 @@ mod revocation;
 mod rotation;
 mod secrets;
 mod tokens;
-mod upgrade;
 
 use std::path::Path;
 use std::process::Output;

@@ -17,7 +17,6 @@ mod memory;
 mod references;
 mod round_trip;
 mod servers;
-mod upgrade;
 
 const LIMIT: Duration = Duration::from_secs(180);
 

@@ -5,7 +5,7 @@ pub mod identity;
 pub mod operating_system;
 pub mod operator_faults;
 pub mod readiness;
-pub mod rollback_warnings;
 pub mod serve_faults;
 pub mod slow_start;
+pub mod stored_cluster;
 mod word_rebuild;

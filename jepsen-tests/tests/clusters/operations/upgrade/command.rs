@@ -1,6 +1,4 @@
-//! `borough cluster upgrade` on a cluster that any release has created.
-
-#![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
+//! `borough cluster upgrade` on a cluster that the previous release has created.
 
 use std::time::Duration;
 
@@ -13,12 +11,10 @@ use jepsen_tests::cluster::{Cluster, Options, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::wait::until;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{LIMIT, data_format, rollback_is_refused, switch};
 use crate::slow::remedies::Operator;
-
-const JOBS: &str = "/admin/v1/subscriptions/jobs";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
@@ -28,26 +24,15 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
     let (old, new) = (&cluster.http(), &router.http);
-    old.create_collection("jobs", &json!({})).await?;
     let shape = Shape { writers_per_shard: 1, pace: Duration::from_millis(40), ..Shape::default() };
     let load = Load::start(old, cluster.ids_by_shard("load", 4).await?, shape);
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(1..=7)), "{created_with}");
+    check_eq!(created_with, json!(7));
 
     // All nodes are old, including the meta leader.
-    let lacks_format_3 = created_with.as_u64() < Some(3);
     borough(new, "cluster upgrade", 1, &format!("is too old for data format {CURRENT}")).await?;
-    if lacks_format_3 {
-        borough(old, "cluster upgrade", 1, "is too old for this command").await?;
-        borough(old, "cluster set-replicas 3", 1, "is too old for this command").await?;
-        borough(new, "cluster set-replicas 3", 1, "is too old for data format 3").await?;
-    }
-    if !lacks_format_3 {
-        until(LIMIT, "the old router's answer", || {
-            borough(old, "cluster upgrade", 0, "cannot raise the data")
-        })
+    until(LIMIT, "the old router's answer", || borough(old, "cluster upgrade", 0, "cannot raise the data"))
         .await?;
-    }
     for router in [old, new] {
         until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
     }
@@ -59,10 +44,6 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
     let operator = Operator::at(new.base());
     operator.follow(&operator.finds("versions are mixed").await?.fix, "cluster status", &[]).await?;
     refused_because(new, last, "too old").await?;
-    if lacks_format_3 {
-        new.put(JOBS, &with_consumers()).expect(409).await?;
-        new.get(JOBS).expect(404).await?;
-    }
 
     // A node that is down may be in the middle of a rollback, which is still possible.
     switch(&mut cluster, &load, last, None).await?;
@@ -86,18 +67,13 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
         .await?;
 
     let raised = format!("from {created_with} to {CURRENT}; nodes can no longer be rolled back");
-    let printed = until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
-    ensure!(printed.contains("warning: the data format rose"), "{printed}");
+    until(LIMIT, "the upgrade", || borough(new, "cluster upgrade", 0, &raised)).await?;
     has_nothing_to_raise(new).await?;
     borough(new, "cluster set-replicas 3 --wait", 0, "(replicas) done").await?;
     borough(old, "cluster status", 0, "replicas").await?;
     let advice = until(LIMIT, "a healthy cluster", || borough(new, "doctor", 0, "data format")).await?;
     ensure!(!advice.contains("cluster upgrade"), "{advice}");
     load.progress(20, LIMIT).await?;
-    // Release 0.1 has no subscriptions.
-    if created_with == 2 {
-        an_old_router_cannot_bypass_consumers(old, new).await?;
-    }
     rollback_is_refused(&mut cluster, last, released).await?;
     load.stop(50).await?;
     until(LIMIT, "equal replicas", || borough(new, "cluster check", 0, "")).await.map(drop)
@@ -106,28 +82,6 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
 async fn has_nothing_to_raise(http: &Http) -> Result<()> {
     let printed = borough(http, "cluster upgrade", 0, &format!("already {CURRENT}")).await?;
     ensure!(!printed.contains("warning"), "{printed}");
-    Ok(())
-}
-
-fn with_consumers() -> Value {
-    json!({"collection": "jobs", "consumers": ["worker"]})
-}
-
-async fn an_old_router_cannot_bypass_consumers(old: &Http, new: &Http) -> Result<()> {
-    new.put(JOBS, &with_consumers()).expect(201).await?;
-    let options = json!({"collection": "jobs", "retryDelay": "1s"});
-    old.put(JOBS, &options).expect(200).await?;
-    check_eq!(new.get(JOBS).expect(200).await?.json()?["consumers"], json!(["worker"]));
-    new.put("/v1/jobs/1", &json!({})).expect(201).await?;
-    let pull = json!({"subscription": "jobs", "lease": "1h", "wait": "20s"});
-    let problem = old.post("/v1/jobs:pull", &pull).send().await?.problem(409)?;
-    ensure!(problem.detail.contains("router is too old"), "{problem:?}");
-    let pulled = new.post("/v1/jobs:pull", &pull).expect(200).await?.json()?;
-    let acknowledge = json!({"subscription": "jobs", "ackIds": [pulled["items"][0]["ackId"]]});
-    let status = async || old.post("/v1/jobs:acknowledge", &acknowledge).expect(200).await?.json();
-    check_eq!(status().await?["items"][0]["status"], 409);
-    new.put(JOBS, &json!({"collection": "jobs", "consumers": null})).expect(200).await?;
-    check_eq!(status().await?["items"][0]["status"], 200);
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! The word indexes that release 0.6 stored serve until `cluster upgrade` has rebuilt them.
+//! The word indexes that release 0.6 stored are rebuilt once the data format has risen.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 
-use super::rollback_warnings::{lock_stored_cluster, unpack};
+use super::stored_cluster::{lock_stored_cluster, unpack};
 
 const LIMIT: Duration = Duration::from_secs(90);
 
@@ -35,11 +35,9 @@ async fn an_upgrade_rebuilds_word_indexes() -> Result<()> {
         Ok(())
     };
     http.put("/v1/tickets/acme/new", &json!({"subject": "Пётр", "body": 558_207})).expect(201).await?;
-    check_eq!(search("петр", &Value::Null).await?["items"], json!([]));
     let first = search("login", &Value::Null).await?;
     let second = search("login", &first["nextPageToken"]).await?;
 
-    until(LIMIT, "the upgrade", || succeeds(&["cluster", "upgrade"])).await?;
     until(LIMIT, "the rebuild", || async {
         check_eq!(search("петр 558207", &Value::Null).await?["items"][0]["sort"], "new");
         Ok(())

@@ -13,7 +13,7 @@ use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 
-use crate::slow::lifecycle::rollback_warnings::{lock_stored_cluster, unpack};
+use crate::slow::lifecycle::stored_cluster::{lock_stored_cluster, unpack};
 use crate::slow::remedies::tokens::create_aged;
 use crate::slow::remedies::{Operator, shown_everywhere};
 
@@ -130,13 +130,11 @@ async fn the_future_time_of_an_earlier_release_is_found_and_repaired() -> Result
     let router = dev.line("ready: ", HEAL_LIMIT).await?;
     let (http, operator) = (&Http::new(&router)?, Operator::at(&router));
     ensure!(operator.finds("ahead of the clocks").await?.fix.contains("`borough cluster repair-time"));
-    operator.finds("the cluster has data format 4").await?;
     ensure!(erased_through_ms(http).await? <= Some(now_ms()));
     put(http, "/v1/users/before?ttl=1s", &json!({})).await?;
-    // The format rises only once every node has reported its version.
     until(HEAL_LIMIT, "the repair", || operator.ok(REPAIR)).await?;
     operator.passes("time").await?;
-    operator.finds("the cluster has data format 5").await?;
+    operator.finds("the cluster has data format 7").await?;
     put(http, "/v1/users/after?ttl=1s", &json!({})).await?;
     expires(http, "/v1/users/before").await?;
     expires(http, "/v1/users/after").await?;

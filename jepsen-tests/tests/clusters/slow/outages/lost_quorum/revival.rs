@@ -105,7 +105,6 @@ async fn from_a_survivor_that_lags() -> Result<()> {
     until(HEAL_LIMIT, "the remedy", || shell.fails("doctor", "borough cluster revive")).await?;
     let preview = until(HEAL_LIMIT, "a preview", || shell.fails(&command, "pass --yes")).await?;
     ensure!(preview.contains("May be lost") && preview.contains("stay off"), "{preview}");
-    ensure!(preview.contains("ends rollback"), "{preview}");
     let request = json!({"nodes": [one, other]});
     let starting = async {
         until(HEAL_LIMIT, "the start", || http.post("/admin/v1/cluster:revive", &request).expect(200))

@@ -16,7 +16,7 @@ use memchr::memmem;
 use serde_json::json;
 
 use super::ENGINES;
-use crate::slow::lifecycle::rollback_warnings::{lock_stored_cluster, unpack};
+use crate::slow::lifecycle::stored_cluster::{lock_stored_cluster, unpack};
 use crate::slow::storage::damage::break_log;
 use crate::slow::storage::erasure::person::{KEPT, Person, erase, may_remain};
 use crate::slow::storage::erasure::search::{self, marker};
@@ -214,7 +214,7 @@ async fn purge_stored_cluster(engine: &str) -> Result<()> {
     let mut dev = Process::start("dev", dir.path(), &args, &env)?;
     let router = dev.line("ready: ", HEAL_LIMIT).await?;
     let http = &Http::new(&router)?;
-    // These are written in the release's format, and in a form that the search finds even when it is compressed.
+    // These are written in a form that the search finds even when it is compressed.
     for (post, name) in [(id, "body"), ("2", KEPT)] {
         let (path, change) = (format!("/v1/posts/{post}"), json!({"text": marker(name)}));
         until(HEAL_LIMIT, "the write", || http.patch(&path, &change).expect(200)).await?;

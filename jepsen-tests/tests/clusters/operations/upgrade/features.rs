@@ -1,13 +1,12 @@
-//! A release with data format 3 or later keeps its features while it is upgraded, and using them does not prevent a rollback.
+//! The previous release keeps its features while it is upgraded, and using them does not prevent a rollback.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::indexes;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::cluster::{binary, indexes};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::wait::until;
@@ -15,7 +14,10 @@ use serde_json::{Value, json};
 
 use super::{LIMIT, data_format, switch};
 
-pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<PathBuf>) -> Result<()> {
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
+async fn features_work_through_an_upgrade_and_a_rollback() -> Result<()> {
+    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
     let mut cluster =
         Cluster::start(Options { shards: 2, binary: released.clone(), ..Options::default() }).await?;
     let router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
@@ -24,16 +26,14 @@ pub async fn features_work_through_an_upgrade_and_a_rollback(released: Option<Pa
     let load = Load::start(old, cluster.ids_by_shard("load", 2).await?, shape);
     let nodes = cluster.members(LIMIT).await?;
     let created_with = data_format(new).await?;
-    ensure!(matches!(created_with.as_u64(), Some(3..=7)), "{created_with}");
+    check_eq!(created_with, json!(7));
     for (phase, binary) in [("upgrade", None), ("rollback", released)] {
         for &node in &nodes {
             switch(&mut cluster, &load, node, binary.clone()).await?;
             for (age, http, other) in [("old", old, new), ("new", new, old)] {
                 let name = format!("{phase}-{node}-{age}");
                 use_features(http, other, &name).await.context(name.clone())?;
-                if created_with.as_u64() >= Some(4) {
-                    use_format_4(http, other, &format!("{name}-4")).await.context(name)?;
-                }
+                use_rules(http, other, &format!("{name}-rules")).await.context(name)?;
             }
         }
     }
@@ -86,7 +86,7 @@ async fn use_features(http: &Http, other: &Http, name: &str) -> Result<()> {
 }
 
 /// The same for a rule, a partial time index, `set`, an aggregate and an erasure.
-async fn use_format_4(http: &Http, other: &Http, name: &str) -> Result<()> {
+async fn use_rules(http: &Http, other: &Http, name: &str) -> Result<()> {
     http.create_collection(name, &json!({"rules": {"solvent": "n >= 0"}})).await?;
     let index = json!({"fields": [{"field": "at", "type": "timestamp"}], "unique": true, "where": "n > 0"});
     indexes::create(http, name, "byTime", &index).await?;
@@ -101,10 +101,7 @@ async fn use_format_4(http: &Http, other: &Http, name: &str) -> Result<()> {
     let sum = json!({"select": {"n": {"sum": "n"}, "at": {"sum": "at"}}, "scan": true});
     let totals = other.post(&path(":aggregate"), &sum).expect(200).await?.json()?;
     check_eq!(totals.pointer("/items/0/values/n"), Some(&json!(5)));
-    // A router of 0.4 reports nothing as skipped, and a node of 0.4 makes the count unknown.
-    if let Some(skipped) = totals.pointer("/items/0/skipped") {
-        ensure!([json!({"at": 2}), json!({"at": null})].contains(skipped), "{skipped}");
-    }
+    check_eq!(totals.pointer("/items/0/skipped"), Some(&json!({"at": 2})));
 
     until(LIMIT, "the erasure", || async {
         let step = http.post(&path("/a:deleteAll"), &json!({"erase": true})).expect(200).await?.json()?;
