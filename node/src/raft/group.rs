@@ -1,4 +1,6 @@
 //! One Raft group's replica on this node: proposing, reading, membership, and messages from peers.
+//!
+//! Never borrow Raft's metrics while they are borrowed already. If Raft updates them in between, both wait for ever.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -224,7 +226,7 @@ impl Group {
                 && metrics.current_leader == Some(self.replica.get()),
             term: metrics.current_term,
             voters: membership.voter_ids().map(ReplicaId).collect(),
-            learners: membership.learner_ids().map(ReplicaId).collect(),
+            learners: membership.non_write_voter_ids().map(ReplicaId).collect(),
             joint: membership.get_joint_config().len() > 1,
             committed: metrics.committed_membership_config.log_id() == metrics.membership_config.log_id(),
         }
@@ -458,7 +460,7 @@ impl Group {
 
     /// Stops the replica's tasks and keeps its data.
     pub async fn shutdown(&self) {
-        if let Err(error) = self.raft.shutdown().await {
+        if let Err(error) = self.raft.try_shutdown().await {
             tracing::warn!(group = %self.group, %error, "raft group did not shut down cleanly");
         }
     }

@@ -132,17 +132,17 @@ impl Groups {
             election_timeout_min: millis(config.raft.election_timeout_min),
             election_timeout_max: millis(config.raft.election_timeout_max),
             enable_pre_vote: Some(true),
-            // Raft's tick would wake every idle group twenty times a second. One loop per node sends heartbeats
-            // and starts elections instead.
+            // Raft's timers would wake each idle group separately. One loop per node sends heartbeats and starts
+            // elections instead.
             enable_tick: false,
+            enable_elect: false,
             max_payload_entries: APPEND_ENTRIES_MAX,
             // Snapshots are triggered by log size, not by entry count: see `compact_where_due`.
             snapshot_policy: SnapshotPolicy::Never,
             purge_batch_size: 1,
             // Send a snapshot only if the entries that a follower needs were purged.
             replication_lag_threshold: 1 << 40,
-            // A leader that restarts must win an election before it leads again. Its engine may be behind what
-            // it had committed, and the commit index is not fsynced, so it could serve stale reads.
+            // A leader that restarts would campaign at once, without a pre-vote and before its node is admitted (I11).
             enable_leader_restore: Some(false),
             // A follower that lost entries is notified first (see `network`). If it keeps running, they are resent.
             allow_log_reversion: Some(true),

@@ -3,20 +3,25 @@
 //! Votes and entries share one stream, and no reply is sent before its fsync (I3). Votes are awaited, and
 //! appends complete through a callback from the log's writer.
 
+use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures::Stream;
-use openraft::storage::{IOFlushed, RaftLogStorage, RaftStateMachine};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader, RaftSnapshotBuilder};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::invariants::Positions;
 use super::state_machine::{ReplicaState, StateMachine};
 use super::timeline::Stage;
-use super::types::{Entry, LogId, TypeConfig, Vote, encode_payload, entry, log_id, parts};
+use super::types::{
+    Entry, LogId, Membership, Proposal, TypeConfig, Vote, encode_payload, entry, log_id, parts,
+};
 use crate::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
 
 /// The size limit for the entries of one append message. A larger entry is sent alone.
@@ -29,11 +34,13 @@ const PAGE_BYTES_MAX: u64 = 1 << 20;
 pub struct LogStorage {
     log: GroupLog,
     state: Arc<ReplicaState>,
+    /// The indexes of the memberships that were appended in this run and not yet read to be applied.
+    memberships: Arc<Mutex<BTreeSet<u64>>>,
 }
 
 impl LogStorage {
     pub fn new(state: Arc<ReplicaState>) -> Self {
-        Self { log: state.log().clone(), state }
+        Self { log: state.log().clone(), state, memberships: Arc::default() }
     }
 
     /// Returns the log for Raft to run on, and starts checking the replica's invariants.
@@ -60,48 +67,52 @@ impl LogStorage {
         storage.state.invariants.start(positions);
         Ok(storage)
     }
+}
 
-    fn read(&self, range: std::ops::Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        if range.is_empty() {
-            return Ok(Vec::new());
-        }
-        let records =
-            match self.log.read(range.clone(), bytes_max).and_then(|records| intact(&self.log, records)) {
-                Ok(records) => records,
-                Err(WalError::Damaged(_)) if self.state.is_witness() => {
-                    return self.read_around_damage(range, bytes_max);
-                }
-                Err(error) => {
-                    if matches!(error, WalError::Damaged(_)) {
-                        self.state.damage.set(&error);
-                    }
-                    return Err(io::Error::other(error));
-                }
-            };
-        records.iter().map(decode).collect()
+fn read(state: &ReplicaState, range: std::ops::Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
+    if range.is_empty() {
+        return Ok(Vec::new());
     }
-
-    /// For a witness: reads entry by entry, with a blank one in place of each that is damaged.
-    fn read_around_damage(&self, range: std::ops::Range<u64>, bytes_max: u64) -> io::Result<Vec<Entry>> {
-        let (mut entries, mut bytes) = (Vec::new(), 0);
-        let first = self.log.first_index().ok_or_else(|| io::Error::other("the log is damaged"))?;
-        for index in range.start.max(first)..range.end {
-            let Some(term) = self.log.term_of(index).filter(|_| bytes <= bytes_max) else { break };
-            match self.log.read(index..index + 1, 0).and_then(|records| intact(&self.log, records)) {
-                Ok(records) => {
-                    let Some(record) = records.first() else { break };
-                    bytes += record.payload.len() as u64;
-                    entries.push(decode(record)?);
-                }
-                Err(WalError::Damaged(_)) => {
-                    self.state.record_unreadable(index);
-                    entries.push(Entry { log_id: log_id(term, index), payload: EntryPayload::Blank });
-                }
-                Err(error) => return Err(io::Error::other(error)),
+    let records =
+        match state.log().read(range.clone(), bytes_max).and_then(|records| intact(state.log(), records)) {
+            Ok(records) => records,
+            Err(WalError::Damaged(_)) if state.is_witness() => {
+                return read_around_damage(state, range, bytes_max);
             }
+            Err(error) => {
+                if matches!(error, WalError::Damaged(_)) {
+                    state.damage.set(&error);
+                }
+                return Err(io::Error::other(error));
+            }
+        };
+    records.iter().map(decode).collect()
+}
+
+/// For a witness: reads entry by entry, with a blank one in place of each that is damaged.
+fn read_around_damage(
+    state: &ReplicaState,
+    range: std::ops::Range<u64>,
+    bytes_max: u64,
+) -> io::Result<Vec<Entry>> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let first = state.log().first_index().ok_or_else(|| io::Error::other("the log is damaged"))?;
+    for index in range.start.max(first)..range.end {
+        let Some(term) = state.log().term_of(index).filter(|_| bytes <= bytes_max) else { break };
+        match state.log().read(index..index + 1, 0).and_then(|records| intact(state.log(), records)) {
+            Ok(records) => {
+                let Some(record) = records.first() else { break };
+                bytes += record.payload.len() as u64;
+                entries.push(decode(record)?);
+            }
+            Err(WalError::Damaged(_)) => {
+                state.record_unreadable(index);
+                entries.push(Entry { log_id: log_id(term, index), payload: EntryPayload::Blank });
+            }
+            Err(error) => return Err(io::Error::other(error)),
         }
-        Ok(entries)
     }
+    Ok(entries)
 }
 
 /// Refuses records whose payloads the log has dropped as damaged. No entry has an empty one.
@@ -147,31 +158,29 @@ fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
     start..end
 }
 
-/// The entries of a range, of which only one page is in memory.
-struct Pages {
-    storage: LogStorage,
-    unread: std::ops::Range<u64>,
-    page: std::vec::IntoIter<Entry>,
-}
+/// Stands for an entry that is still to be read. No stored entry has an empty payload.
+const UNREAD: EntryPayload<Proposal, Membership> = EntryPayload::Normal(Proposal(Bytes::new()));
 
-impl Iterator for Pages {
-    type Item = io::Result<Entry>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.page.as_slice().is_empty() {
-            match self.storage.read(self.unread.clone(), PAGE_BYTES_MAX) {
-                Ok(entries) => {
-                    self.unread.start = entries.last()?.log_id.index + 1;
-                    self.page = entries.into_iter();
-                }
-                Err(error) => {
-                    self.unread.start = self.unread.end;
-                    return Some(Err(error));
-                }
-            }
+/// Replaces the placeholders among `items`, which are consecutive. It reads one page at a time, as they are consumed.
+pub(super) fn read_lazily(
+    state: &Arc<ReplicaState>,
+    items: Vec<EntryResponder<TypeConfig>>,
+) -> impl Iterator<Item = io::Result<EntryResponder<TypeConfig>>> + use<> {
+    let end = items.last().map_or(0, |(entry, _)| entry.log_id.index + 1);
+    let (state, mut page) = (Arc::clone(state), Vec::new().into_iter());
+    items.into_iter().map(move |(entry, responder)| {
+        if entry.payload != UNREAD {
+            return Ok((entry, responder));
         }
-        self.page.next().map(Ok)
-    }
+        let is_wanted = |stored: &Entry| stored.log_id == entry.log_id;
+        let mut stored = page.find(is_wanted);
+        if stored.is_none() {
+            page = read(&state, entry.log_id.index..end, PAGE_BYTES_MAX)?.into_iter();
+            stored = page.find(is_wanted);
+        }
+        let missing = || io::Error::other(format!("the log lacks the committed entry {}", entry.log_id));
+        Ok((stored.ok_or_else(missing)?, responder))
+    })
 }
 
 impl RaftLogReader<TypeConfig> for LogStorage {
@@ -179,10 +188,12 @@ impl RaftLogReader<TypeConfig> for LogStorage {
         &mut self,
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
-        self.read(half_open(&range), u64::MAX)
+        read(&self.state, half_open(&range), u64::MAX)
     }
 
-    /// Reads the entries page by page as they are applied. A replica may be gigabytes behind (I8).
+    /// Raft collects this stream ahead of the state machine, thousands of entries of any size. So it gets placeholders,
+    /// which the state machine replaces as it applies them (I8). Only new memberships are read, because Raft reports
+    /// them to their proposer.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -190,11 +201,13 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        futures::stream::iter(Pages {
-            storage: self.clone(),
-            unread: half_open(&range),
-            page: Vec::new().into_iter(),
-        })
+        let entry = |index| match self.log.term_of(index) {
+            Some(term) if !self.memberships.lock().remove(&index) => {
+                Some(Ok(Entry { log_id: log_id(term, index), payload: UNREAD }))
+            }
+            Some(_) | None => read(&self.state, index..index + 1, 0).map(|mut read| read.pop()).transpose(),
+        };
+        futures::stream::iter(half_open(&range).map_while(entry))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -208,7 +221,7 @@ impl RaftLogReader<TypeConfig> for LogStorage {
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
-        self.read(start..end, APPEND_BYTES_MAX)
+        read(&self.state, start..end, APPEND_BYTES_MAX)
     }
 }
 
@@ -270,6 +283,7 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
                     // A membership takes effect when it is appended, and its voters may be needed to commit
                     // it.
                     self.state.expect_voters(membership.voter_ids());
+                    self.memberships.lock().insert(entry.log_id.index);
                 }
                 let (term, index) = parts(&entry.log_id);
                 Record { index, term, payload: encode_payload(&entry.payload) }

@@ -19,10 +19,9 @@ use futures::stream::BoxStream;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::raft::{TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{AnyError, EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -70,17 +69,10 @@ pub struct Network {
     backlog: OnceLock<u64>,
     /// Whether the commit notice after the last append may wait for the next.
     notice_may_wait: Arc<AtomicBool>,
-}
-
-/// How the entries of one append are throttled.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Paced {
-    /// All are sent, and do not count against the rate limit.
-    Exempt,
-    /// All are sent, and count against the rate limit.
-    All,
-    /// Only a prefix is sent, and counts against the rate limit.
-    Prefix,
+    /// Whether Raft sends only heartbeats on this connection.
+    for_heartbeats: bool,
+    /// How long an append waits for its reply. A broken stream fails at once.
+    append_timeout: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
@@ -100,7 +92,13 @@ impl RaftNetworkFactory<TypeConfig> for NetworkFactory {
             to_voter: AtomicBool::new(false),
             backlog: OnceLock::new(),
             notice_may_wait: Arc::default(),
+            for_heartbeats: false,
+            append_timeout: STALL,
         }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> Network {
+        Network { for_heartbeats: true, ..self.new_client(target, member).await }
     }
 }
 
@@ -160,15 +158,15 @@ impl Network {
 
     /// If the entries belong to a new replica's initial backlog, waits for the rate limit and truncates them
     /// to one piece. Later entries are not throttled, or the replica could never catch up with writers that
-    /// exceed the rate.
-    async fn throttle(&self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> Paced {
-        let Some(first) = entries.first() else { return Paced::Exempt };
+    /// exceed the rate. Returns whether the entries count against the rate limit.
+    async fn throttle(&self, entries: &mut Vec<wire::LogEntry>, committed: u64) -> bool {
+        let Some(first) = entries.first() else { return false };
         let backlog = *self.backlog.get_or_init(|| {
             self.state.owes(self.to, committed);
             committed
         });
         if first.index > backlog {
-            return Paced::Exempt;
+            return false;
         }
         self.snapshots.pacer.wait(0).await;
         let (piece, mut bytes) = (self.snapshots.pacer.piece(), 0);
@@ -179,15 +177,14 @@ impl Network {
             fits
         });
         let fits = fits.count();
-        let cut = fits < entries.len();
         entries.truncate(fits);
-        if cut { Paced::Prefix } else { Paced::All }
+        true
     }
 
     /// Accounts for entries that reached a new replica, whether or not it accepted them.
-    fn charge(&self, bytes: usize, paced: Paced) {
+    fn charge(&self, bytes: usize, paced: bool) {
         metrics::counter!(MOVED_BYTES, "way" => "log").increment(bytes as u64);
-        if paced != Paced::Exempt {
+        if paced {
             self.snapshots.pacer.spend(bytes);
         }
     }
@@ -262,7 +259,7 @@ fn vote_request(rpc: &VoteRequest<TypeConfig>) -> wire::VoteRequest {
     wire::VoteRequest {
         vote: Some(vote_to_wire(&rpc.vote)),
         last: rpc.last_log_id.as_ref().map(log_id_to_wire),
-        transfer: rpc.leadership_transfer,
+        transfer: rpc.leadership_transfer_from.is_some(),
     }
 }
 
@@ -288,7 +285,7 @@ impl Follower for Network {
             .collect();
         let new_replica = !entries.is_empty() && self.is_new_replica();
         let committed = rpc.leader_commit.as_ref().map_or(0, |commit| parts(commit).1);
-        let paced = if new_replica { self.throttle(&mut entries, committed).await } else { Paced::Exempt };
+        let paced = new_replica && self.throttle(&mut entries, committed).await;
         let sent_entries = rpc.entries.get(..entries.len()).unwrap_or_default();
         let sent = sent_entries.last().map(|entry| entry.log_id);
         let bytes = entries.iter().map(|entry| entry.payload.len()).sum();
@@ -296,9 +293,7 @@ impl Follower for Network {
         let term = rpc.vote.leader_id.term;
         // Read before sending: replies can overtake each other, so a later acknowledgement proves nothing.
         let acknowledged = *self.acknowledged.lock();
-        // Raft's timeout is that of a heartbeat. With it, replication to a busy peer would fail and start over, also
-        // for an empty append. Raft limits the wait for heartbeats itself, and a broken stream fails at once.
-        match self.call(Body::Append(request), STALL).await? {
+        match self.call(Body::Append(request), self.append_timeout).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
                 validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
@@ -323,26 +318,26 @@ impl Follower for Network {
                 {
                     Box::pin(self.report_lost_entries(term, index)).await?;
                 }
-                let response = match reply.kind() {
-                    // Raft sends the rest in later appends.
-                    Kind::Success if paced == Paced::Prefix => {
-                        Ok(AppendEntriesResponse::PartialSuccess(sent))
-                    }
-                    Kind::Success => Ok(AppendEntriesResponse::Success),
-                    Kind::Partial => Ok(AppendEntriesResponse::PartialSuccess(
-                        reply.matching.as_ref().map(log_id_from_wire),
-                    )),
+                let result = match reply.kind() {
+                    // If the throttle has held entries back, Raft sends them in later appends.
+                    Kind::Success => Ok(sent.or(rpc.prev_log_id)),
+                    Kind::Partial => Ok(reply.matching.as_ref().map(log_id_from_wire)),
                     // This says nothing about the entry that Raft asked about.
                     Kind::Conflict if unreadable.is_some() => {
-                        Err(RPCError::Unreachable(unreachable(&AnyError::error("an entry is damaged"))))
+                        return Err(RPCError::Unreachable(unreachable(&AnyError::error(
+                            "an entry is damaged",
+                        ))));
                     }
-                    Kind::Conflict => Ok(AppendEntriesResponse::Conflict),
+                    Kind::Conflict => {
+                        let log_id = rpc.prev_log_id.ok_or_else(|| unexpected(None))?;
+                        Err(AppendError::Conflict { log_id, hint: None })
+                    }
                     Kind::HigherVote => {
-                        Ok(AppendEntriesResponse::HigherVote(vote_from_wire(&reply.vote.unwrap_or_default())))
+                        Err(AppendError::HigherVote(vote_from_wire(&reply.vote.unwrap_or_default())))
                     }
-                    Kind::Unspecified => Err(unexpected(None)),
+                    Kind::Unspecified => return Err(unexpected(None)),
                 };
-                Ok((response?, notice_may_wait))
+                Ok((result, notice_may_wait))
             }
             other => Err(unexpected(Some(&other))),
         }
@@ -370,17 +365,19 @@ impl RaftNetworkV2<TypeConfig> for Network {
     fn stream_append<'s, S>(
         &'s mut self,
         appends: S,
-        _: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<
-            BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>>,
-            RPCError<TypeConfig>,
-        >,
+        Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>>, RPCError<TypeConfig>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
+        // Raft sends no heartbeat until the last one has ended. Replication gets the same short timeout, with which it
+        // would fail and start over whenever the peer is busy.
+        if self.for_heartbeats {
+            self.append_timeout = option.hard_ttl();
+        }
         let this: &'s Self = self;
         let appends = this.state.notices.combine(appends, Arc::clone(&this.notice_may_wait));
         let replies: BoxStream<'s, _> =
@@ -392,7 +389,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         Ok(self.send(rpc).await?.0)
     }
 

@@ -60,9 +60,6 @@ impl Notices {
 
     /// As leader, returns `appends` without the notices that a later append replaces in time. `may_wait` is read after
     /// the reply to the previous append.
-    ///
-    /// Only the newest request is ever passed on. Raft credits a reply to the last request that it has produced for
-    /// that position, so a reply to an older one would overstate how recently the follower acknowledged this leader.
     pub(super) fn combine<S: Stream<Item = Append> + Unpin>(
         &self,
         appends: S,

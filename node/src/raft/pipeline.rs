@@ -2,10 +2,7 @@
 //!
 //! On a slow link, new entries leave while earlier appends are unanswered, so a write takes one round trip however
 //! closely it follows another. On a fast link, waiting for each reply makes larger batches, which cost less.
-//!
-//! Raft credits a reply to the newest request that ends at the acknowledged position, and reads trust the time of that
-//! request. So a reply is withheld while a later, empty append for the same position is unanswered. To make that rare,
-//! the next request is taken from Raft only once the log has new entries.
+//! While a reply is due, the next request is taken from Raft only once the log has new entries, which saves commit notices.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +12,7 @@ use futures::stream::FuturesOrdered;
 use futures::{Stream, StreamExt as _};
 use openraft::EntryPayload;
 use openraft::errors::RPCError;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use tokio::time::{Instant, sleep_until};
 
 use super::types::{LogId, TypeConfig};
@@ -29,8 +26,8 @@ const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 pub(super) type Append = AppendEntriesRequest<TypeConfig>;
 /// A follower's response, and whether it lets the next commit notice wait.
-pub(super) type Response = Result<(AppendEntriesResponse<TypeConfig>, bool), RPCError<TypeConfig>>;
-type Reply = Result<StreamAppendResult<TypeConfig>, RPCError<TypeConfig>>;
+pub(super) type Response = Result<(AppendResult<TypeConfig>, bool), RPCError<TypeConfig>>;
+type Reply = Result<AppendResult<TypeConfig>, RPCError<TypeConfig>>;
 
 /// The leader's side of the connection to one follower.
 pub(super) trait Follower: Sync {
@@ -46,7 +43,6 @@ pub(super) trait Follower: Sync {
 
 /// An append that is not answered yet.
 struct Sent {
-    previous: Option<LogId>,
     last: Option<LogId>,
     bytes: usize,
     /// Whether it may have overtaken an earlier one.
@@ -126,16 +122,12 @@ impl<F: Follower, S: Stream<Item = Append> + Unpin, Sending: Future<Output = Res
                 Err(error) => return Some((Err(error), false)),
             };
             self.notice_may_wait.store(notice_may_wait && self.sent.is_empty(), Ordering::Relaxed);
-            let whole = match response {
-                AppendEntriesResponse::Success => true,
-                AppendEntriesResponse::PartialSuccess(matching) => matching == sent.last,
+            return match response {
+                Ok(matching) => Some((Ok(response), matching == sent.last)),
                 // Raft would take this for lost entries, and search the follower's whole log.
-                AppendEntriesResponse::Conflict if sent.pipelined => return None,
-                AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => false,
+                Err(AppendError::Conflict { .. }) if sent.pipelined => None,
+                Err(_) => Some((Ok(response), false)),
             };
-            if !(whole && self.sent.front().is_some_and(|next| next.last == sent.last)) {
-                return Some((Ok(response.into_stream_result(sent.previous, sent.last)), whole));
-            }
         }
     }
 
@@ -162,7 +154,6 @@ impl<F: Follower, S: Stream<Item = Append> + Unpin, Sending: Future<Output = Res
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         });
         self.sent.push_back(Sent {
-            previous: append.prev_log_id,
             last: last.or(append.prev_log_id),
             bytes: bytes.sum(),
             pipelined: !self.sent.is_empty(),

@@ -18,7 +18,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use borough_proto::{GroupId, ReplicaId, wire};
 use bytes::Bytes;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{Stream, TryStreamExt as _};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 use parking_lot::Mutex;
@@ -36,6 +36,7 @@ use super::drains::Drains;
 use super::invariants::Invariants;
 use super::lag::{Followers, Meter};
 use super::lease::{Lease, Promise};
+use super::log_storage::read_lazily;
 use super::notices::Notices;
 use super::timeline::{Stage, Timeline};
 use super::types::{
@@ -681,36 +682,24 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((position.applied, position.membership.clone()))
     }
 
-    async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
+    async fn apply<S>(&mut self, entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        let (mut items, mut bytes) = (Vec::<EntryResponder<TypeConfig>>::new(), 0);
-        loop {
-            // Batch the entries that are ready, up to the batch limits.
-            let full = items.len() >= BATCH_ENTRIES_MAX
-                || bytes >= BATCH_BYTES
-                || items.last().is_some_and(|(entry, _)| Scrub::marker_in(entry).is_some());
-            let next = match items.is_empty() {
-                true => Some(entries.next().await),
-                false if full => None,
-                false => entries.next().now_or_never(),
-            };
-            match next {
-                Some(Some(item)) => {
-                    let item = item?;
-                    if let EntryPayload::Normal(proposal) = &item.0.payload {
-                        bytes += proposal.0.len();
-                    }
-                    items.push(item);
-                }
-                Some(None) => return self.0.apply(items).await,
-                None => {
-                    self.0.apply(std::mem::take(&mut items)).await?;
-                    bytes = 0;
-                }
+        let (mut items, mut bytes) = (Vec::new(), 0);
+        for item in read_lazily(&self.0, entries.try_collect().await?) {
+            let (entry, responder) = item?;
+            if let EntryPayload::Normal(proposal) = &entry.payload {
+                bytes += proposal.0.len();
+            }
+            let is_marker = Scrub::marker_in(&entry).is_some();
+            items.push((entry, responder));
+            if is_marker || items.len() >= BATCH_ENTRIES_MAX || bytes >= BATCH_BYTES {
+                self.0.apply(std::mem::take(&mut items)).await?;
+                bytes = 0;
             }
         }
+        self.0.apply(items).await
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {

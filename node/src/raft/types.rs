@@ -8,35 +8,17 @@ use std::fmt;
 
 use borough_proto::{NodeId, wire};
 use bytes::{BufMut, Bytes, BytesMut};
-use openraft::vote::RaftLeaderId;
-use openraft::{EntryPayload, RaftTypeConfig};
+use openraft::EntryPayload;
 use prost::Message;
 
-/// Raft's type parameters for every group of a node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct TypeConfig;
-
-impl RaftTypeConfig for TypeConfig {
-    type D = Proposal;
-    type R = Reply;
-    type NodeId = u64;
-    type Node = Member;
-    type Term = u64;
-    type LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>;
-    type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Proposal, u64, Member>;
-    type Entry = openraft::impls::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = super::runtime::Runtime;
-    type Responder<T>
-        = openraft::impls::OneshotResponder<Self, T>
-    where
-        T: Send + 'static;
-    type Batch<T>
-        = openraft::impls::InlineBatch<T>
-    where
-        T: Send + 'static;
-    type ErrorSource = openraft::AnyError;
-}
+openraft::declare_raft_types!(
+    /// Raft's type parameters for every group of a node.
+    pub TypeConfig:
+        D = Proposal,
+        R = Reply,
+        Node = Member,
+        LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
+);
 
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
@@ -93,7 +75,7 @@ const KIND_NORMAL: u8 = 1;
 const KIND_MEMBERSHIP: u8 = 2;
 
 /// The log's form of a payload: a kind byte, then the command or the membership.
-pub fn encode_payload(payload: &EntryPayload<Proposal, u64, Member>) -> Bytes {
+pub fn encode_payload(payload: &EntryPayload<Proposal, Membership>) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[KIND_BLANK]),
         // A proposal already starts with its kind byte, so nothing is copied here.
@@ -133,7 +115,7 @@ pub fn is_blank(payload: &Bytes) -> bool {
 }
 
 /// The inverse of [`encode_payload`].
-pub fn decode_payload(bytes: &Bytes) -> Result<EntryPayload<Proposal, u64, Member>, DecodeError> {
+pub fn decode_payload(bytes: &Bytes) -> Result<EntryPayload<Proposal, Membership>, DecodeError> {
     match bytes.first() {
         Some(&KIND_BLANK) => Ok(EntryPayload::Blank),
         Some(&KIND_NORMAL) => Ok(EntryPayload::Normal(Proposal(bytes.clone()))),

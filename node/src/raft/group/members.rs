@@ -35,7 +35,8 @@ fn unapplied(replica: ReplicaId) -> String {
 
 impl Group {
     /// Changes the membership to exactly `voters`, with no learners. It adds learners, waits for them to
-    /// catch up, and swaps the voters by joint consensus. A departing leader transfers leadership first.
+    /// catch up, and swaps the voters, by joint consensus unless the old and new quorums all overlap. A departing
+    /// leader transfers leadership first.
     /// Idempotent: each call performs the next step. `Ok` means that this membership is committed and applied
     /// here, and that this replica led the group when it was called.
     ///
@@ -199,8 +200,8 @@ impl Group {
         self.transfer.lock().is_some_and(|transfer| transfer.term == term)
     }
 
-    /// Ends the term of a transfer that has taken longer than `election_timeout`. Raft would wait for ever, and a
-    /// leader never campaigns, although it may be the only voter that has the whole log.
+    /// Ends the term of a transfer that has taken longer than `election_timeout`. Raft does that only on its own election
+    /// timer, which is off. A leader never campaigns, although it may be the only voter that has the whole log.
     ///
     /// Raft has no call for stepping down, so this casts the vote that the successor should have asked for. That
     /// elects nobody: the successor still has to ask, and its log is compared then. If this replica has voted in
@@ -218,7 +219,7 @@ impl Group {
         let request = VoteRequest::<TypeConfig> {
             vote: Vote::new(next, transfer.to.get()),
             last_log_id: Some(log_id(next, 0)),
-            leadership_transfer: true,
+            leadership_transfer_from: Some(Vote::new_committed(transfer.term, self.replica.get())),
         };
         let (raft, group) = (self.raft.clone(), self.group);
         // The vote takes an fsync, for which the other groups' heartbeats must not wait.

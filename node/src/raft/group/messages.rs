@@ -5,14 +5,13 @@ use std::time::Duration;
 use borough_proto::wire::{self, append_reply::Kind, raft_frame::Body};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, VoteRequest,
-    VoteResponse,
+    AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use tokio::time::Instant;
 
 use super::Group;
 use crate::raft::types::{
-    TypeConfig, entry, is_blank, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
+    TypeConfig, Vote, entry, is_blank, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
 use crate::raft::validate;
 
@@ -77,7 +76,14 @@ impl Group {
         match body {
             Body::Vote(request) => {
                 let voting = self.contact.asked();
-                match self.raft.vote(vote_request(&request)).await {
+                // Raft lets a candidate pass a leader's lease if it names that leader's vote.
+                let leadership_transfer_from = if request.transfer {
+                    Some(self.raft.metrics().borrow_watched().vote)
+                } else {
+                    self.unheard_leader()
+                };
+                match self.raft.vote(VoteRequest { leadership_transfer_from, ..vote_request(&request) }).await
+                {
                     Ok(response) => {
                         if response.vote_granted {
                             voting.granted(Instant::now());
@@ -88,7 +94,13 @@ impl Group {
                 }
             }
             Body::PreVote(request) => match self.raft.pre_vote(vote_request(&request)).await {
-                Ok(response) => vote_reply(&response),
+                Ok(mut response) => {
+                    let asked = vote_request(&request);
+                    response.vote_granted |= self.unheard_leader().is_some()
+                        && asked.vote >= response.vote
+                        && asked.last_log_id >= response.last_log_id;
+                    vote_reply(&response)
+                }
                 Err(error) => refused(error),
             },
             Body::Transfer(request) if request.to == self.replica.get() && !self.may_take_over() => {
@@ -123,6 +135,17 @@ impl Group {
             | Body::Acknowledged(_)
             | Body::Refused(_) => refused("expected a request, got a reply"),
         }
+    }
+
+    /// The vote for the leader that this replica followed before it opened, until that leader is heard again.
+    ///
+    /// Raft assumes that such a leader has a lease, and would refuse other candidates for a whole election timeout.
+    /// No read relies on Raft's leases (I19), so that would only delay a failover.
+    fn unheard_leader(&self) -> Option<Vote> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let follows = metrics.vote.committed && metrics.vote.leader_id.voted_for != self.replica.get();
+        (follows && metrics.last_leader_contact.is_none()).then_some(metrics.vote)
     }
 
     /// A witness that could not read its position may not know the members, and so whose votes it needs.
@@ -161,15 +184,13 @@ impl Group {
             entries,
             leader_commit: request.commit.as_ref().map(log_id_from_wire),
         };
-        let result = self.raft.append_entries(rpc).await;
-        if matches!(result, Ok(AppendEntriesResponse::Success | AppendEntriesResponse::PartialSuccess(_))) {
-            self.contact.heard(Instant::now());
-        }
-        let (kind, matching, vote) = match result {
-            Ok(AppendEntriesResponse::Success) => (Kind::Success, None, None),
-            Ok(AppendEntriesResponse::PartialSuccess(matching)) => (Kind::Partial, matching, None),
-            Ok(AppendEntriesResponse::Conflict) => (Kind::Conflict, None, None),
-            Ok(AppendEntriesResponse::HigherVote(vote)) => (Kind::HigherVote, None, Some(vote)),
+        let (kind, vote) = match self.raft.append_entries(rpc).await {
+            Ok(Ok(_)) => {
+                self.contact.heard(Instant::now());
+                (Kind::Success, None)
+            }
+            Ok(Err(AppendError::Conflict { .. })) => (Kind::Conflict, None),
+            Ok(Err(AppendError::HigherVote(vote))) => (Kind::HigherVote, Some(vote)),
             Err(error) => return refused(error),
         };
         let committed = request.commit.map_or(0, |commit| commit.index);
@@ -180,7 +201,7 @@ impl Group {
         Body::AppendReply(wire::AppendReply {
             lag_ms: borough_proto::units::millis_u32(lag),
             kind: kind.into(),
-            matching: matching.as_ref().map(log_id_to_wire),
+            matching: None,
             vote: vote.as_ref().map(vote_to_wire),
             damaged: self.state.is_damaged(self.replica),
             // Every node acts on the catalog.
@@ -204,11 +225,10 @@ fn refused(reason: impl ToString) -> Body {
 }
 
 fn vote_request(request: &wire::VoteRequest) -> VoteRequest<TypeConfig> {
-    VoteRequest {
-        vote: vote_from_wire(&request.vote.unwrap_or_default()),
-        last_log_id: request.last.as_ref().map(log_id_from_wire),
-        leadership_transfer: request.transfer,
-    }
+    VoteRequest::new(
+        vote_from_wire(&request.vote.unwrap_or_default()),
+        request.last.as_ref().map(log_id_from_wire),
+    )
 }
 
 fn vote_reply(response: &VoteResponse<TypeConfig>) -> Body {

@@ -30,7 +30,7 @@ fn an_uncommitted_membership_does_not_complete_the_change() {
         let five = Five::start().await;
         let group = five.group(LEADER);
         until_voters_are(&group, &members(1..=5)).await;
-        let wanted = members(1..=4);
+        let wanted = members(1..=3);
         // The joint membership commits, but the final one does not.
         let joint = five.last() + 1;
         five.hold_followers_at(joint);
@@ -39,12 +39,57 @@ fn an_uncommitted_membership_does_not_complete_the_change() {
             () = until("they are in the leader's log", async || five.last() > joint) => {}
         }
         let view = group.view();
-        assert!(view.voters.len() == 4 && !view.joint, "{view:?}");
+        assert!(view.voters.len() == 3 && !view.joint, "{view:?}");
         // A repeated call must not succeed where the cancelled one was still waiting.
         assert!(group.reconfigure(&wanted).await.is_err());
         five.hold_followers_at(u64::MAX);
         until_voters_are(&group, &wanted).await;
         drop(group);
+        five.stop().await;
+    });
+}
+
+#[test]
+fn one_voter_leaves_without_a_joint_membership() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until_voters_are(&group, &members(1..=5)).await;
+        let before = five.last();
+        until_voters_are(&group, &members(1..=4)).await;
+        assert_eq!(five.last(), before + 1);
+        drop(group);
+        five.stop().await;
+    });
+}
+
+/// Raft's lease lasts for minutes here.
+#[test]
+fn only_a_transfer_or_a_restart_lets_a_candidate_pass_the_leaders_lease() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let last = wire::LogId { term: 1, index: 1 };
+        for voter in 2..=3 {
+            five.let_have(voter, last.index).await;
+        }
+        five.cut_off(LEADER);
+        let grants = async |group: &Group, ask: fn(wire::VoteRequest) -> Body, last, transfer| {
+            let vote = Some(wire::Vote { term: 2, voted_for: 5, committed: false });
+            let body = Some(ask(wire::VoteRequest { vote, last, transfer }));
+            match group.handle(wire::RaftFrame { body, ..Default::default() }).await {
+                Body::VoteReply(reply) => reply.granted,
+                other => panic!("{other:?}"),
+            }
+        };
+        let (following, restarted) = (five.group(2), five.restart(3).await);
+        until("it has started", async || restarted.view().term == 1).await;
+        for ask in [Body::PreVote, Body::Vote] {
+            assert!(!grants(&following, ask, Some(last), false).await);
+            assert!(!grants(&restarted, ask, None, false).await, "the candidate lacks entries");
+            assert!(grants(&restarted, ask, Some(last), false).await);
+        }
+        assert!(grants(&following, Body::Vote, Some(last), true).await);
+        drop((following, restarted));
         five.stop().await;
     });
 }

@@ -25,8 +25,9 @@ impl Follower for Far {
     async fn send(&self, append: Append) -> Response {
         self.sent.lock().push(Instant::now());
         sleep(ROUND_TRIP).await;
-        let conflicts = append.prev_log_id.map(|id| id.index) == self.conflict_at;
-        Ok((if conflicts { AppendEntriesResponse::Conflict } else { AppendEntriesResponse::Success }, true))
+        let last = append.entries.last().map(|entry| entry.log_id).or(append.prev_log_id);
+        let conflict = append.prev_log_id.filter(|id| Some(id.index) == self.conflict_at);
+        Ok((conflict.map_or(Ok(last), |log_id| Err(AppendError::Conflict { log_id, hint: None })), true))
     }
 
     fn spacing(&self) -> Option<Duration> {
@@ -64,7 +65,10 @@ async fn run(far: Far, offers: &[(u64, usize)]) -> (Vec<u128>, Vec<(u128, Option
         let (mut replies, mut all) = (pin!(replies(&far, appends, &may_wait)), Vec::new());
         while let Some(reply) = replies.next().await {
             let unanswered = far.sent.lock().iter().any(|&at| at.elapsed() < ROUND_TRIP);
-            assert!(!(unanswered && may_wait.load(Ordering::Relaxed)), "a held notice would get this credit");
+            assert!(
+                !(unanswered && may_wait.load(Ordering::Relaxed)),
+                "a notice is held while a reply is due"
+            );
             all.push((start.elapsed().as_millis(), reply.unwrap().ok().map(|id| id.unwrap().index)));
         }
         all
@@ -90,10 +94,10 @@ async fn a_notice_delays_no_write() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reply_is_not_credited_to_a_later_notice() {
+async fn a_notice_waits_for_new_entries_while_a_reply_is_due() {
     let (sent, replies) = run(far(Some(10)), &[(0, 1), (20, 0), (30, 1)]).await;
     assert_eq!(sent, [0, 30, 30]);
-    assert_eq!(replies, [(130, Some(1)), (130, Some(2))]);
+    assert_eq!(replies, [(100, Some(1)), (130, Some(1)), (130, Some(2))]);
 }
 
 #[tokio::test(start_paused = true)]

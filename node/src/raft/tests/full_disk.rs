@@ -21,7 +21,7 @@ fn a_new_leaders_first_entry_is_taken_and_the_writes_behind_it_are_not() {
         let term = vote_to_wire(&five.metrics(FOLLOWER).vote).term;
         let last = wire::LogId { term, index: five.last() };
         let vote = wire::Vote { term: term + 1, voted_for: 3, committed: true };
-        let entry = |index, payload: &EntryPayload<_, _, _>| wire::LogEntry {
+        let entry = |index, payload: &EntryPayload<_, _>| wire::LogEntry {
             term: vote.term,
             index,
             payload: encode_payload(payload),

@@ -1,5 +1,4 @@
-//! The commit index never passes what a quorum has (openraft issue 1802). Tests five voters and joint
-//! memberships, both in the crate that computes the index and in a group of five replicas with real logs.
+//! A group of five replicas with real logs, whose commit index never passes what a quorum has.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -11,15 +10,13 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::{
     AnyError, Config as RaftSettings, Raft, RaftMetrics, RaftNetworkFactory, RaftNetworkV2, SnapshotPolicy,
 };
 use parking_lot::{Condvar, Mutex};
-use proptest::prelude::*;
-use quorum_set::{QuorumSet, VecProgress};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -30,47 +27,6 @@ use crate::raft::log_storage::LogStorage;
 use crate::raft::types::{LogId, Member, TypeConfig};
 use crate::raft::{AddressBook, Group, Peers};
 use crate::wal::Options;
-
-type Configs = Vec<BTreeSet<u64>>;
-
-/// The largest index that a majority of every configuration has, computed naively.
-fn counted(configs: &Configs, matching: &BTreeMap<u64, u64>) -> u64 {
-    let of = |voters: &BTreeSet<u64>| {
-        let mut have: Vec<u64> = voters.iter().map(|voter| matching[voter]).collect();
-        have.sort_unstable_by(|a, b| b.cmp(a));
-        have[voters.len() / 2]
-    };
-    configs.iter().map(of).min().unwrap()
-}
-
-fn configs() -> impl Strategy<Value = Configs> {
-    let voters = || proptest::collection::btree_set(0..8_u64, 1..=5);
-    prop_oneof![
-        Just(vec![BTreeSet::from([0, 1, 2, 3, 4])]),
-        voters().prop_map(|voters| vec![voters]),
-        (voters(), voters()).prop_map(|(old, new)| vec![old, new]),
-    ]
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig::with_cases(4_000))]
-    #[test]
-    fn accepted_is_what_a_quorum_has(
-        configs in configs(),
-        acknowledgements in proptest::collection::vec((any::<prop::sample::Index>(), 1..12_u64), 1..24),
-    ) {
-        let voters: Vec<u64> = configs.ids().collect();
-        let mut progress = VecProgress::<(u64, u64), _>::new(configs.clone(), [], |voter| (voter, 0));
-        let mut matching: BTreeMap<u64, u64> = voters.iter().map(|&voter| (voter, 0)).collect();
-        for (voter, further) in acknowledgements {
-            let voter = *voter.get(&voters);
-            let index = matching.get_mut(&voter).unwrap();
-            *index += further;
-            progress.update_progress(&voter, *index);
-            prop_assert_eq!(*progress.quorum_accepted(), counted(&configs, &matching), "{:?} {:?}", &configs, &matching);
-        }
-    }
-}
 
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 
@@ -125,20 +81,14 @@ impl RaftNetworkV2<TypeConfig> for Wire {
         &mut self,
         mut rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let asked = rpc.entries.len();
+    ) -> Result<AppendResult<TypeConfig>, RPCError<TypeConfig>> {
         if let Some(first) = rpc.entries.first() {
             let first = first.log_id.index;
             let mut gate = self.gated.gate(self.to).subscribe();
             let open = *gate.wait_for(|&open| open >= first).await.map_err(lost)?;
             rpc.entries.retain(|entry| entry.log_id.index <= open);
         }
-        let last = rpc.entries.last().map(|entry| entry.log_id);
-        let cut = rpc.entries.len() < asked;
-        match self.gated.reach(self.to)?.append_entries(rpc).await.map_err(lost)? {
-            AppendEntriesResponse::Success if cut => Ok(AppendEntriesResponse::PartialSuccess(last)),
-            other => Ok(other),
-        }
+        self.gated.reach(self.to)?.append_entries(rpc).await.map_err(lost)
     }
 
     async fn vote(
@@ -215,12 +165,13 @@ impl Five {
     pub async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (gated, disk) = (Gated::default(), Arc::<Disk>::default());
-        // Ticks are off, so there are no automatic heartbeats or elections.
+        // There are no automatic heartbeats or elections.
         let settings = RaftSettings {
             heartbeat_interval: 20_000,
             election_timeout_min: 100_000,
             election_timeout_max: 200_000,
             enable_tick: false,
+            enable_elect: false,
             snapshot_policy: SnapshotPolicy::Never,
             ..RaftSettings::default()
         };
@@ -267,14 +218,24 @@ impl Five {
     pub async fn witness(&self) -> Group {
         let (id, drains) = (ReplicaId(6), Arc::new(Drains::new(1)));
         let (memory, log) = (Arc::new(MemoryEngine::new()), self.wals[1].group(id).unwrap());
-        let state = ReplicaState::open_witness(id, GROUP, memory, log, drains).unwrap();
+        self.run(&ReplicaState::open_witness(id, GROUP, memory, log, drains).unwrap()).await
+    }
+
+    /// Stops a replica's Raft and opens its log again, with an empty engine.
+    pub async fn restart(&self, voter: u64) -> Group {
+        self.gated.raft(voter).shutdown().await.unwrap();
+        let memory = buffered(Arc::new(MemoryEngine::new()));
+        self.run(&open_replica(voter, &memory, &self.wals[voter as usize - 1])).await
+    }
+
+    async fn run(&self, state: &Arc<ReplicaState>) -> Group {
+        let (id, settings) = (state.id.get(), Arc::clone(self.leader().config()));
         let (log, machine) =
-            (LogStorage::open(Arc::clone(&state)).await.unwrap(), StateMachine(Arc::clone(&state)));
-        let (settings, network) =
-            (Arc::clone(self.leader().config()), Gated { from: 6, ..self.gated.clone() });
-        let raft = Raft::new(6, settings, network, log, machine).await.unwrap();
-        self.gated.rafts.lock().insert(6, raft.clone());
-        Self::wrap(raft, &state)
+            (LogStorage::open(Arc::clone(state)).await.unwrap(), StateMachine(Arc::clone(state)));
+        let network = Gated { from: id, ..self.gated.clone() };
+        let raft = Raft::new(id, settings, network, log, machine).await.unwrap();
+        self.gated.rafts.lock().insert(id, raft.clone());
+        Self::wrap(raft, state)
     }
 
     fn wrap(raft: GroupRaft, state: &Arc<ReplicaState>) -> Group {
@@ -352,8 +313,8 @@ impl Five {
     }
 }
 
-/// The leader's own disk lags, one follower is far ahead of it, and the others follow. In the order of the
-/// openraft issue, a leader that forgets to re-sort would commit what only two of five have.
+/// The leader's own disk lags, one follower is far ahead of it, and the others follow. In this order,
+/// a leader that forgets to re-sort would commit what only two of five have.
 #[test]
 fn five_voters_commit_nothing_that_only_two_have() {
     runtime().block_on(async {

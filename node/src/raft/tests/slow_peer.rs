@@ -8,7 +8,7 @@ use borough_proto::NodeId;
 use borough_proto::exchange::channel::ChannelSettings;
 use futures::{Stream, StreamExt};
 use openraft::network::RPCOption;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::AppendEntriesRequest;
 use openraft::{RaftNetworkFactory, RaftNetworkV2};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -20,12 +20,13 @@ use wire::raft_server::{Raft, RaftServer};
 
 use super::*;
 use crate::raft::Peers;
-use crate::raft::network::{Network, NetworkFactory};
+use crate::raft::network::NetworkFactory;
 use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
 use crate::raft::types::{Member, TypeConfig, Vote};
 
 const HEARTBEAT: Duration = Duration::from_millis(20);
+const PEER: Member = Member { node: NodeId(2) };
 
 /// A peer that accepts everything, and replies many heartbeats later.
 struct Slow {
@@ -86,7 +87,7 @@ impl AddressBook for At {
 }
 
 /// Returns how many frames reach a follower from `send`.
-fn frames_sent(notice_may_wait: bool, send: impl AsyncFnOnce(Network)) -> usize {
+fn frames_sent(notice_may_wait: bool, send: impl AsyncFnOnce(NetworkFactory)) -> usize {
     runtime().block_on(async {
         let came = Arc::new(AtomicUsize::new(0));
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -103,13 +104,13 @@ fn frames_sent(notice_may_wait: bool, send: impl AsyncFnOnce(Network)) -> usize 
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let peers =
             Peers::new(Arc::new(At(address)), ChannelSettings::default(), tasks.clone(), stop.clone());
-        let mut factory = NetworkFactory {
+        let factory = NetworkFactory {
             peers,
             state,
             snapshots: SnapshotSender::new(1 << 20, true),
             acknowledged: Default::default(),
         };
-        send(factory.new_client(2, &Member { node: NodeId(2) }).await).await;
+        send(factory).await;
         stop.cancel();
         wal.close();
         came.load(Ordering::Relaxed)
@@ -123,24 +124,38 @@ fn append(entries: Vec<Entry>) -> AppendEntriesRequest<TypeConfig> {
 /// Resending would add load to a peer that is already busy.
 #[test]
 fn appends_are_sent_once_to_a_peer_that_answers_later_than_a_heartbeat() {
-    let frames = frames_sent(false, async |mut network: Network| {
+    let frames = frames_sent(false, async |mut factory: NetworkFactory| {
+        let mut network = factory.new_client(2, &PEER).await;
         // Replication also sends empty appends, and pauses if one fails.
         for entries in [vec![normal(1, 0, &wire::Command::default())], Vec::new()] {
             let answer = network.append_entries(append(entries), RPCOption::new(HEARTBEAT)).await.unwrap();
-            assert!(matches!(answer, AppendEntriesResponse::Success), "{answer:?}");
+            assert!(answer.is_ok(), "{answer:?}");
         }
     });
     assert_eq!(frames, 2);
 }
 
-/// Followers of earlier releases never allow it.
+/// Raft sends the next heartbeat only after this one has ended.
+#[test]
+fn a_heartbeat_ends_at_its_timeout() {
+    frames_sent(false, async |mut factory: NetworkFactory| {
+        let mut network = factory.new_heartbeat_client(2, &PEER).await;
+        let heartbeat = stream::iter([append(Vec::new())]);
+        let replies =
+            network.stream_append(heartbeat, RPCOption::new(Duration::from_millis(1))).await.unwrap();
+        let replies: Vec<_> = replies.collect().await;
+        assert!(matches!(replies[..], [Err(_)]), "{replies:?}");
+    });
+}
+
 #[test]
 fn a_commit_notice_after_commands_joins_the_next_append_if_the_follower_allows_it() {
     let command = normal(1, 0, &wire::Command::default());
     let blank = Entry { log_id: log_id(1, 0), payload: EntryPayload::Blank };
     for (allowed, first, expected) in [(true, &command, 2), (false, &command, 3), (true, &blank, 3)] {
         let appends = [vec![first.clone()], Vec::new(), vec![command.clone()]].map(append);
-        let frames = frames_sent(allowed, async |mut network: Network| {
+        let frames = frames_sent(allowed, async |mut factory: NetworkFactory| {
+            let mut network = factory.new_client(2, &PEER).await;
             let replies =
                 network.stream_append(stream::iter(appends), RPCOption::new(HEARTBEAT)).await.unwrap();
             assert!(replies.all(|reply| std::future::ready(matches!(reply, Ok(Ok(_))))).await);

@@ -10,8 +10,8 @@ use openraft::{RaftLogReader as _, RaftSnapshotBuilder, StorageError};
 use tempfile::TempDir;
 
 use super::*;
-use crate::raft::log_storage::LogStorage;
-use crate::raft::types::{LogId, StoredMembership, TypeConfig};
+use crate::raft::log_storage::{LogStorage, read_lazily};
+use crate::raft::types::{LogId, StoredMembership, TypeConfig, encode_payload};
 
 /// Our state machine, with the replica itself as the snapshot's data. Our snapshots are scanned only when
 /// they are sent, so installing one copies the replica as the network would.
@@ -113,13 +113,17 @@ fn entries_are_read_only_as_they_are_applied() {
         let (done, appended) = crate::raft::log_storage::durable();
         log.append((1..=4).map(record).collect(), done);
         appended.await.unwrap();
-        let entries = storage.entries_stream(1_u64..5).await;
-        let mut indexes = std::pin::pin!(entries.map(|entry| entry.unwrap().log_id.index));
-        assert_eq!(indexes.next().await, Some(1));
+        // Raft collects the stream.
+        let ahead: Vec<Entry> = storage.entries_stream(1_u64..5).await.map(Result::unwrap).collect().await;
+        let bytes = |entry: &Entry| encode_payload(&entry.payload).len();
+        assert_eq!(ahead.iter().map(bytes).collect::<Vec<_>>(), [0; 4]);
+        let items = ahead.into_iter().map(|entry| (entry, None)).collect();
+        let mut read = read_lazily(&machine.0.0, items).map(|item| item.ok().map(|(entry, _)| bytes(&entry)));
+        assert_eq!(read.next(), Some(Some(600_000)));
         let (done, truncated) = crate::raft::log_storage::durable();
         log.truncate_after(Some(3), done);
         truncated.await.unwrap();
-        assert_eq!(indexes.collect::<Vec<u64>>().await, [2, 3]);
+        assert_eq!(read.collect::<Vec<_>>(), [Some(600_000), Some(600_000), None]);
     });
 }
 
