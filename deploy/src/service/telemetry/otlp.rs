@@ -2,27 +2,29 @@
 //!
 //! Requests never wait for the collector: while it is slow or away, spans are dropped.
 //!
-//! This exporter replaces the OpenTelemetry SDK and its crates. The SDK would help little, because one fsync
-//! serves many requests and spans must therefore be built from timestamps anyway.
+//! Only the SDK's exporter is used, not its tracer: one fsync serves many requests, so spans are built from timestamps.
 
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use borough_proto::exchange::trace::{self, SpanData};
 use borough_proto::listen::LogThrottle;
-use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
-use percent_encoding::percent_decode_str;
+use http::{Request, Response, Uri};
+use opentelemetry::trace::{SpanContext, SpanKind, Status, TraceFlags, TraceState};
+use opentelemetry::{InstrumentationScope, KeyValue};
+use opentelemetry_http::{Bytes, HttpClient, HttpError};
+use opentelemetry_otlp::{Protocol, RetryPolicy, SpanExporter, WithExportConfig as _, WithHttpConfig as _};
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::resource::EnvResourceDetector;
+use opentelemetry_sdk::trace::{SpanEvents, SpanExporter as _, SpanLinks};
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::plain_http::Http;
-
-mod message;
-
-use message::{Attribute, Export};
 
 const BATCH_MAX: usize = 256;
 const EXPORT_EVERY: Duration = Duration::from_millis(500);
@@ -31,14 +33,8 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const RATIO_DEFAULT: f64 = 0.01;
 
-type Encode = fn(&Export) -> Vec<u8>;
-
 pub struct Exporter {
-    http: Http,
-    url: Uri,
-    headers: HeaderMap,
-    encode: Encode,
-    resource: Vec<Attribute>,
+    otlp: SpanExporter,
     spans: mpsc::Receiver<SpanData>,
 }
 
@@ -49,14 +45,6 @@ fn variable(name: &str) -> Option<String> {
 /// An exporter option, in its form for traces or else its general one.
 fn option(name: &str) -> Option<String> {
     variable(&format!("EXPORTER_OTLP_TRACES_{name}")).or_else(|| variable(&format!("EXPORTER_OTLP_{name}")))
-}
-
-/// Parses `key=value,key=value` with percent-encoded values.
-fn pairs(list: Option<String>) -> Vec<(String, String)> {
-    let pairs = list.iter().flat_map(|list| list.split(',')).filter_map(|pair| pair.split_once('='));
-    pairs
-        .map(|(key, value)| (key.trim().into(), percent_decode_str(value.trim()).decode_utf8_lossy().into()))
-        .collect()
 }
 
 /// The sampled fraction and whether a caller's decision overrides it, or `None` if nothing is ever sampled.
@@ -78,43 +66,35 @@ impl Exporter {
     /// Starts recording spans, if the environment names a collector. Errors never quote URLs or headers,
     /// which can hold credentials.
     pub fn from_environment(service: &str) -> Result<Option<Self>> {
-        let base =
-            variable("EXPORTER_OTLP_ENDPOINT").map(|url| format!("{}/v1/traces", url.trim_end_matches('/')));
+        let url = variable("EXPORTER_OTLP_TRACES_ENDPOINT").or_else(|| variable("EXPORTER_OTLP_ENDPOINT"));
         let disabled = variable("SDK_DISABLED").is_some_and(|value| value.eq_ignore_ascii_case("true"))
             || variable("TRACES_EXPORTER").as_deref() == Some("none");
-        let Some(url) = variable("EXPORTER_OTLP_TRACES_ENDPOINT").or(base).filter(|_| !disabled) else {
-            return Ok(None);
-        };
-        let url = url.parse::<Uri>().ok().filter(|url| matches!(url.scheme_str(), Some("http" | "https")));
-        let url = url.context("OTEL_EXPORTER_OTLP_ENDPOINT must be an http:// or https:// URL")?;
-        let (content_type, encode): (_, Encode) = match option("PROTOCOL").as_deref() {
-            None | Some("http/json") => ("application/json", Export::to_json),
-            Some("http/protobuf") => ("application/x-protobuf", prost::Message::encode_to_vec),
+        let Some(url) = url.filter(|_| !disabled) else { return Ok(None) };
+        let is_http = url.parse::<Uri>().is_ok_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+        ensure!(is_http, "OTEL_EXPORTER_OTLP_ENDPOINT must be an http:// or https:// URL");
+        let protocol = match option("PROTOCOL").as_deref() {
+            None | Some("http/json") => Protocol::HttpJson,
+            Some("http/protobuf") => Protocol::HttpBinary,
             Some(other) => bail!("OTLP over {other} is not supported; use http/json or http/protobuf"),
         };
         let sampler =
             sampler(variable("TRACES_SAMPLER").as_deref(), variable("TRACES_SAMPLER_ARG").as_deref())?;
         let Some((ratio, parent_based)) = sampler else { return Ok(None) };
-        let mut headers = HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static(content_type))]);
-        for (name, value) in pairs(option("HEADERS")) {
-            let invalid = "OTEL_EXPORTER_OTLP_HEADERS";
-            headers.append(name.parse::<HeaderName>().context(invalid)?, value.parse().context(invalid)?);
-        }
-        let own = [("service.name", service), ("service.version", env!("CARGO_PKG_VERSION"))];
-        let mut resource =
-            std::collections::BTreeMap::from(own.map(|(key, value)| (key.to_owned(), value.to_owned())));
-        resource.extend(pairs(variable("RESOURCE_ATTRIBUTES")));
-        resource.extend(variable("SERVICE_NAME").map(|name| ("service.name".to_owned(), name)));
-        let resource = resource.into_iter().map(|(key, value)| Attribute::new(&key, value.into())).collect();
         let http = Http::with_tls(option("CERTIFICATE").as_deref().map(Path::new))?;
-        Ok(trace::enable_with(ratio, parent_based).map(|spans| Self {
-            http,
-            url,
-            headers,
-            encode,
-            resource,
-            spans,
-        }))
+        let mut otlp = SpanExporter::builder()
+            .with_http()
+            .with_protocol(protocol)
+            .with_http_client(Collector { http, log: Mutex::default() })
+            // Its pauses would block a thread of the runtime.
+            .with_retry_policy(RetryPolicy::disabled())
+            .build()?;
+        let resource = Resource::builder_empty()
+            .with_service_name(service.to_owned())
+            .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
+            .with_detector(Box::new(EnvResourceDetector::new()))
+            .with_attributes(variable("SERVICE_NAME").map(|name| KeyValue::new("service.name", name)));
+        otlp.set_resource(&resource.build());
+        Ok(trace::enable(ratio, parent_based).map(|spans| Self { otlp, spans }))
     }
 
     /// Exports until `service` ends, then sends what is left.
@@ -128,28 +108,67 @@ impl Exporter {
     }
 
     async fn export(mut self, stop: CancellationToken) {
-        let mut log = LogThrottle::default();
         while !stop.is_cancelled() || !self.spans.is_empty() {
             if self.spans.len() < BATCH_MAX {
                 stop.run_until_cancelled(tokio::time::sleep(EXPORT_EVERY)).await;
             }
-            let spans: Vec<_> = std::iter::from_fn(|| self.spans.try_recv().ok()).take(BATCH_MAX).collect();
-            if !spans.is_empty()
-                && let Err(error) = self.send(spans).await
-            {
-                if log.record().is_some() {
-                    tracing::warn!("failed to export traces: {error:#}");
-                }
+            let spans = std::iter::from_fn(|| self.spans.try_recv().ok());
+            let spans: Vec<_> = spans.take(BATCH_MAX).map(convert).collect();
+            if !spans.is_empty() && self.otlp.export(spans).await.is_err() {
                 stop.run_until_cancelled(tokio::time::sleep(EXPORT_EVERY)).await;
             }
         }
     }
+}
 
-    async fn send(&self, spans: Vec<SpanData>) -> Result<()> {
-        let body = (self.encode)(&Export::new(self.resource.clone(), spans));
-        let mut request = Request::post(&self.url).body(body.into())?;
-        *request.headers_mut() = self.headers.clone();
-        tokio::time::timeout(EXPORT_TIMEOUT, self.http.send(request)).await?.map(drop)
+fn convert(mut span: SpanData) -> opentelemetry_sdk::trace::SpanData {
+    let status = if span.error.is_some() { Status::error("") } else { Status::Unset };
+    span.attributes.extend(span.error.map(|error| ("error.type", error.into())));
+    let attribute = |(key, value): (&'static str, Value)| match (value.as_i64(), value) {
+        (Some(number), _) => KeyValue::new(key, number),
+        (None, Value::String(text)) => KeyValue::new(key, text),
+        (None, other) => KeyValue::new(key, other.to_string()),
+    };
+    let (trace_id, span_id) = (span.context.trace_id.into(), span.context.span_id.into());
+    opentelemetry_sdk::trace::SpanData {
+        span_context: SpanContext::new(trace_id, span_id, TraceFlags::SAMPLED, false, TraceState::NONE),
+        parent_span_id: span.parent_id.into(),
+        parent_span_is_remote: span.kind == trace::SpanKind::Server,
+        span_kind: match span.kind {
+            trace::SpanKind::Internal => SpanKind::Internal,
+            trace::SpanKind::Server => SpanKind::Server,
+            trace::SpanKind::Client => SpanKind::Client,
+        },
+        name: span.name.into(),
+        start_time: span.start,
+        end_time: span.end.unwrap_or(span.start),
+        attributes: span.attributes.into_iter().map(attribute).collect(),
+        dropped_attributes_count: 0,
+        events: SpanEvents::default(),
+        links: SpanLinks::default(),
+        status,
+        instrumentation_scope: InstrumentationScope::builder("borough").build(),
+    }
+}
+
+/// Logs failed requests, because the exporter's errors leave out their cause.
+#[derive(Debug)]
+struct Collector {
+    http: Http,
+    log: Mutex<LogThrottle>,
+}
+
+#[async_trait::async_trait]
+impl HttpClient for Collector {
+    async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let sent = tokio::time::timeout(EXPORT_TIMEOUT, self.http.send(request)).await;
+        let sent = sent.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        if let Err(error) = &sent
+            && self.log.lock().unwrap_or_else(PoisonError::into_inner).record().is_some()
+        {
+            tracing::warn!("failed to export traces: {error:#}");
+        }
+        Ok(Response::new(sent?))
     }
 }
 

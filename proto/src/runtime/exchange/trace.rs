@@ -32,13 +32,9 @@ struct Scope {
     collection: Option<String>,
 }
 
-/// Starts recording, and samples `ratio` of the requests that have no `traceparent`. Works once per process.
-pub fn enable(ratio: f64) -> Option<mpsc::Receiver<SpanData>> {
-    enable_with(ratio, true)
-}
-
-/// Like [`enable`]. Without `parent_based`, `ratio` applies to all requests, whatever their callers have decided.
-pub fn enable_with(ratio: f64, parent_based: bool) -> Option<mpsc::Receiver<SpanData>> {
+/// Starts recording, once per process, and samples `ratio` of the requests that have no `traceparent`. Without
+/// `parent_based`, `ratio` applies to all requests, whatever their callers have decided.
+pub fn enable(ratio: f64, parent_based: bool) -> Option<mpsc::Receiver<SpanData>> {
     let (spans, receiver) = mpsc::channel(QUEUE_MAX);
     SINK.set(Sink { spans, ratio, parent_based }).ok().map(|()| receiver)
 }
@@ -120,13 +116,11 @@ impl Context {
     }
 }
 
-/// The values are those of OTLP.
-#[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SpanKind {
-    Internal = 1,
-    Server = 2,
-    Client = 3,
+    Internal,
+    Server,
+    Client,
 }
 
 /// The contents of a span.
@@ -199,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_sampler_that_is_not_parent_based_overrules_the_caller() {
-        enable_with(0.5, false).unwrap();
+        enable(0.5, false).unwrap();
         for sampled in [false, true] {
             let parent = |trace_id| Context::of_request(Some(Context { trace_id, span_id: 7, sampled }));
             assert_eq!(parent(1), Some(Context { trace_id: 1, span_id: 7, sampled: true }));
