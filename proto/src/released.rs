@@ -16,7 +16,7 @@ pub use crate::contract::rest::openapi;
 pub use crate::contract::rest::{error, etags, http_api, place};
 #[doc(hidden)]
 pub use crate::contract::text::{age, escape};
-pub use crate::contract::text::{secret, units};
+pub use crate::contract::text::{encoding, secret, units};
 pub use crate::query as index;
 pub use crate::query::writes::{add, update, write};
 #[cfg(any(feature = "exchange", feature = "http-client"))]

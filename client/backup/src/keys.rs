@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use borough_proto::encoding;
 use ring::hmac;
 use serde::Serialize;
 
@@ -53,10 +54,8 @@ impl Keys {
         let mut bytes = Vec::new();
         File::open(file)?.take(KEY_FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
         ensure!(bytes.len() as u64 <= KEY_FILE_BYTES_MAX, "it is larger than any key file");
-        // Keys are ASCII. This drops byte order marks, and reads the UTF-16 that PowerShell writes.
-        bytes.retain(|&byte| byte.is_ascii() && byte != 0);
         let mut found = false;
-        for (number, line) in (1_usize..).zip(String::from_utf8(bytes)?.lines().map(str::trim)) {
+        for (number, line) in (1_usize..).zip(encoding::decode(&bytes)?.lines().map(str::trim)) {
             if !line.is_empty() && !line.starts_with('#') {
                 self.add(line).with_context(|| format!("line {number}"))?;
                 found = true;

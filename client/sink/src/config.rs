@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
+use borough_proto::encoding;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -201,10 +202,10 @@ impl Config {
 }
 
 fn read(path: &Path) -> Result<String> {
-    let mut text = String::new();
+    let mut bytes = Vec::new();
     std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_string(&mut text))
+        .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
         .with_context(|| format!("cannot read {}", path.display()))?;
-    ensure!(text.len() <= FILE_BYTES_MAX, "{} is larger than 1 MiB", path.display());
-    Ok(text.trim_start_matches('\u{feff}').to_owned())
+    ensure!(bytes.len() <= FILE_BYTES_MAX, "{} is larger than 1 MiB", path.display());
+    encoding::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))
 }

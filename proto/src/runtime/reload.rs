@@ -58,7 +58,7 @@ pub fn read(path: &Path) -> Result<Vec<u8>, String> {
     let read = std::fs::File::open(path)
         .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes));
     let error = match read {
-        Ok(..=FILE_BYTES_MAX) => return Ok(bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes).to_vec()),
+        Ok(..=FILE_BYTES_MAX) => return Ok(crate::encoding::without_mark(&bytes).to_vec()),
         Ok(_) => io::ErrorKind::FileTooLarge.into(),
         Err(_) if path.to_string_lossy().contains("-----BEGIN") => {
             return Err("must be the path of a file, not its content".to_owned());

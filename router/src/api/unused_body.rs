@@ -36,7 +36,7 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
 }
 
 fn first_that_matters(text: &[u8], is_read: bool) -> Option<String> {
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
+    let text = borough_proto::encoding::without_mark(text);
     let mut members = Members { is_read, found: None };
     // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
     let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use borough_proto::encoding;
 use borough_proto::secret::Secret;
 use borough_proto::tls::{ClusterTlsConfig, Role};
 use borough_proto::token;
@@ -47,9 +48,10 @@ impl Secure {
                 ca::issue(&cert_dir, role, role.name(), &[], 365, true)?;
             }
         }
-        let token = std::fs::read_to_string(&token_file)
+        let token = std::fs::read(&token_file)
+            .and_then(|bytes| encoding::decode(&bytes).map_err(std::io::Error::other))
             .with_context(|| format!("cannot read {}", token_file.display()))?;
-        Ok(Some(Self { cert_dir, token: token.trim_start_matches('\u{feff}').trim().to_owned().into() }))
+        Ok(Some(Self { cert_dir, token: token.trim().to_owned().into() }))
     }
 
     pub fn ca(&self) -> PathBuf {

@@ -294,7 +294,7 @@ fn json(argument: &str) -> Result<Json> {
     } else if let Some(path) = argument.strip_prefix('@') {
         text::read_file(Path::new(path))?
     } else {
-        argument.trim_start_matches('\u{feff}').to_owned()
+        text::read(argument.as_bytes())?
     };
     serde_json::from_str(&text).map_err(|error| match inspect_unbounded(text.as_bytes()) {
         _ if Path::new(argument).is_file() => anyhow!("{argument} is a file; pass @{argument} to read it"),

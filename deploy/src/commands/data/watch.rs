@@ -1,7 +1,7 @@
 //! `borough watch`: prints change events as NDJSON and saves its position.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Read as _, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
@@ -11,9 +11,7 @@ use borough_proto::limits::PAGE_SIZE_MAX;
 use crate::cli::{WatchArgs, WatchStart};
 use crate::commands::client;
 use crate::exit::print_data;
-
-/// Longer than any token.
-const TOKEN_FILE_BYTES_MAX: u64 = 16 << 10;
+use crate::text;
 
 /// Prints events until it is interrupted or reaches `--limit`.
 ///
@@ -61,13 +59,11 @@ fn open(args: &WatchArgs) -> Result<Watch<Json>> {
 }
 
 /// The saved token. An empty one starts a new feed.
-fn load(path: &Path) -> std::io::Result<String> {
-    let mut text = String::new();
+fn load(path: &Path) -> Result<String> {
     match File::open(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(text),
-        file => file?.take(TOKEN_FILE_BYTES_MAX).read_to_string(&mut text)?,
-    };
-    Ok(text.trim_start_matches('\u{feff}').trim().to_owned())
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        file => Ok(text::read(file?)?.trim().to_owned()),
+    }
 }
 
 fn save(path: &Path, token: &str) -> std::io::Result<()> {

@@ -2,6 +2,7 @@
 
 #[doc(hidden)]
 pub mod age;
+pub mod encoding;
 #[doc(hidden)]
 pub mod escape;
 pub mod secret;

@@ -10,6 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 
 use super::Cause;
+use crate::encoding::without_mark;
 
 /// Settings that trust the certificates in the PEM file `ca`, or the system's roots if there is none.
 ///
@@ -38,7 +39,7 @@ fn trusting(roots: RootCertStore) -> ClientConfig {
 fn file_roots(path: &Path) -> Result<RootCertStore, Cause> {
     let pem = std::fs::read(path)?;
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(pem.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&pem)) {
+    for certificate in CertificateDer::pem_slice_iter(without_mark(&pem)) {
         roots.add(certificate?)?;
     }
     if roots.is_empty() {

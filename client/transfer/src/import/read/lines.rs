@@ -3,9 +3,9 @@
 use std::io::{self, BufRead};
 
 use anyhow::Result;
+use borough_proto::encoding::without_mark;
 
 use super::ROW_BYTES_MAX;
-use super::decode::BOM;
 use super::escapes;
 use super::sink::Sink;
 
@@ -56,7 +56,7 @@ impl<R: BufRead> Lines<R> {
         self.number += 1;
         self.skipping = !self.fill()?;
         // Concatenated files have byte order marks in the middle.
-        let text = self.line.strip_prefix(BOM).unwrap_or(&self.line).trim_ascii();
+        let text = without_mark(&self.line).trim_ascii();
         Ok(Some((self.number, (!self.skipping).then_some(text))))
     }
 

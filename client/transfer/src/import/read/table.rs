@@ -4,10 +4,10 @@ use std::collections::{HashSet, VecDeque};
 use std::io::BufRead;
 
 use anyhow::{Context, Result, bail, ensure};
+use borough_proto::encoding::without_mark;
 
 use super::columns::{Column, Dialect, Fault, Points, Role, Source};
 use super::csv::{Field, Reader, Row};
-use super::decode::BOM;
 use super::detect::is_column_name;
 use super::fields::NOT_UTF8;
 use super::header::{self, COLUMNS_SHOWN};
@@ -333,7 +333,7 @@ impl Table {
         }
         let same = |(field, name): (&Field, &Field)| {
             // In concatenated files, a byte order mark hides the quotes of the first field.
-            let value = field.value().strip_prefix(BOM).unwrap_or(field.value());
+            let value = without_mark(field.value());
             value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value)
                 == name.value()
         };

@@ -116,7 +116,7 @@ fn every_format_encoding_and_line_ending_gives_the_same_documents() {
             let text = text.replace('\n', ending);
             let marked = format!("\u{feff}{text}");
             let (little, big) = (utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes));
-            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big, &little[2..]] {
+            for bytes in [text.as_bytes(), marked.as_bytes(), &little, &big] {
                 assert_eq!(documents(bytes, ""), expected, "{text:?}");
                 assert_eq!(documents([gzip(&bytes[..9]), gzip(&bytes[9..])].concat(), ""), expected);
             }
@@ -153,7 +153,7 @@ fn a_tar_archive_is_refused() {
 #[test]
 fn characters_and_escapes_survive_buffer_boundaries() {
     let document = json!({"id": 1, "text": "🦀\\\" ".repeat(100_000)}).to_string();
-    assert!(documents(utf16(&format!("[{document}]"), u16::to_le_bytes), "") == [document]);
+    assert!(documents(utf16(&format!("\u{feff}[{document}]"), u16::to_le_bytes), "") == [document]);
 }
 
 #[test]
@@ -227,7 +227,12 @@ fn unreadable_input_names_the_cause() {
         (b"Report\n\ndoc\n\"{\"\"id\"\":1}\"\n", "--format json-csv"),
         (b"id,n,n\n", "two columns"),
         (b"PK\x03\x04..", "spreadsheet"),
-        (b"\xff\xfe{\0\"", "UTF-16"),
+        (b"\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1", "spreadsheet"),
+        (b"\x28\xb5\x2f\xfd", "unpack it"),
+        (b"\xff\xfe{\0\"", "UTF-16 text is truncated or damaged"),
+        (b"\xff\xfe{\0\0\xd8}\0", "UTF-16 text is truncated or damaged"),
+        (b"{\0}\0", "UTF-16 with a byte order mark"),
+        (b"\xff\xfe\0\0{\0\0\0", "save it as UTF-8"),
         (&packed[..packed.len() - 4], "gzip"),
         (b"{\"id\":1,\"sort\":\"a\"}\n{\"id\":1,\"sort\":\"b\"}", "export of a sorted collection"),
         (br#"{"boroughExport":{"version":2,"new":1}}"#, "version 2"),
