@@ -290,3 +290,8 @@ fn resident_bytes(pid: u32) -> Result<u64> {
     let kib = line.and_then(|text| text.trim().strip_suffix(" kB")?.trim().parse::<u64>().ok());
     Ok(kib.with_context(|| format!("{path} has no VmRSS in kB"))? * 1024)
 }
+
+/// reqwest's own constructors panic, because it is built without a crypto provider.
+fn http() -> reqwest::ClientBuilder {
+    reqwest::Client::builder().tls_backend_preconfigured(borough_proto::http_client::no_tls()).no_proxy()
+}

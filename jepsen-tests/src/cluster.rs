@@ -278,7 +278,7 @@ impl Cluster {
 
     async fn meta_leader_now(&self) -> anyhow::Result<u64> {
         for node in self.nodes.iter().filter(|node| node.running()) {
-            let page = reqwest::get(format!("http://{}/metrics", node.admin)).await?.text().await?;
+            let page = crate::http::raw_get(format!("http://{}/metrics", node.admin)).await?.text().await?;
             if page.lines().any(|line| line.trim() == "borough_meta_leader 1") {
                 return Ok(node.identity()?.node);
             }

@@ -16,6 +16,20 @@ use serde_json::Value;
 const ANSWER_LIMIT: Duration = Duration::from_secs(70);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// For plain requests without the checks of [`Http`]. reqwest's own constructors panic, because it is built without a
+/// crypto provider.
+pub fn raw_builder() -> reqwest::ClientBuilder {
+    reqwest::Client::builder().tls_backend_preconfigured(borough_proto::http_client::no_tls()).no_proxy()
+}
+
+/// One GET on a new connection.
+///
+/// # Errors
+/// When there is no response.
+pub async fn raw_get(url: impl reqwest::IntoUrl) -> reqwest::Result<reqwest::Response> {
+    raw_builder().build()?.get(url).send().await
+}
+
 /// A caller of one router.
 #[derive(Debug, Clone)]
 pub struct Http {
@@ -72,8 +86,7 @@ impl Http {
     /// # Errors
     /// When the client cannot be built.
     pub fn with_limit(base: &str, limit: Duration) -> anyhow::Result<Self> {
-        let client = reqwest::Client::builder()
-            .no_proxy()
+        let client = raw_builder()
             .timeout(limit)
             .redirect(reqwest::redirect::Policy::none())
             .build()

@@ -28,7 +28,7 @@ pub struct Args {
 }
 
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
-    let (client, router) = (reqwest::Client::new(), cluster.router_url());
+    let (client, router) = (crate::http().build()?, cluster.router_url());
     let ids: Vec<String> = (0..args.documents).map(|number| format!("large-{number}")).collect();
     for id in &ids {
         let text: String = (0..args.value_bytes).map(|_| rand::random_range('a'..='z')).collect();

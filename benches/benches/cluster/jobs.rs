@@ -62,7 +62,7 @@ async fn send(request: RequestBuilder) -> Result<Value> {
 }
 
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
-    let client = reqwest::Client::builder().no_proxy().timeout(Duration::from_secs(120)).build()?;
+    let client = crate::http().timeout(Duration::from_secs(120)).build()?;
     let api = &Api { client, base: cluster.router_url() };
     api.put("/admin/v1/collections/jobs", json!({})).await?;
     api.subscribe().await?;

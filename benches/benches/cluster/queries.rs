@@ -29,7 +29,7 @@ pub struct Args {
 
 /// Writes articles of about 300 bytes, indexed by author and time.
 async fn write_articles(cluster: &LocalCluster) -> Result<()> {
-    let (client, router) = (reqwest::Client::new(), cluster.router_url());
+    let (client, router) = (crate::http().build()?, cluster.router_url());
     let collection = format!("{router}/admin/v1/collections/articles");
     client.put(collection).json(&json!({})).send().await?.error_for_status()?;
     let fields = [json!({"field": "author"}), json!({"field": "created", "type": "number"})];

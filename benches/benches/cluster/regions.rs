@@ -46,7 +46,8 @@ type Request<'a> = &'a dyn Fn(&str, usize, usize) -> RequestBuilder;
 pub async fn run(cluster: &LocalCluster, args: &Args) -> Result<()> {
     let far = cluster.zone_routers().nth(1).context("there is no second zone")?;
     let routers = [('a', cluster.router_url()), (far.0, far.1.url())];
-    let (client, time, round_trip) = (Client::new(), Duration::from_secs(args.seconds), 2 * args.delay);
+    let (client, time, round_trip) =
+        (crate::http().build()?, Duration::from_secs(args.seconds), 2 * args.delay);
     let documents = prepare(cluster, &client).await?;
     let largest = documents.chunk_by(|a, b| a.0 == b.0).max_by_key(|shard| shard.len());
     let one_shard: Vec<usize> = largest.unwrap_or_default().iter().map(|(_, id)| *id).collect();

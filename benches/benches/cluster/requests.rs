@@ -52,7 +52,7 @@ pub async fn create_index(
     unique: bool,
 ) -> Result<()> {
     let url = format!("{}/admin/v1/collections/{collection}/indexes/bench", cluster.router_url());
-    let (client, started) = (reqwest::Client::new(), Instant::now());
+    let (client, started) = (crate::http().build()?, Instant::now());
     client.put(&url).json(&json!({"fields": fields, "unique": unique})).send().await?.error_for_status()?;
     loop {
         let index: Value = client.get(&url).send().await?.json().await?;

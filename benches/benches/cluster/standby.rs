@@ -56,7 +56,7 @@ pub async fn run(primary: &mut LocalCluster, binary: &Path, args: &Args) -> Resu
     let mut notices = BufReader::new(follow.stderr.take().context("no output")?).lines();
     let line = notices.next_line().await?.unwrap_or_default();
     let url = line.strip_prefix("metrics: ").with_context(|| format!("standby run: {line}"))?;
-    let client = reqwest::Client::new();
+    let client = crate::http().build()?;
     let lag = async || {
         tokio::time::sleep(SAMPLE_EVERY).await;
         let page = client.get(url).send().await?.text().await?;

@@ -48,7 +48,7 @@ impl Node {
     /// # Errors
     /// When the node does not respond.
     pub async fn metric(&self, series: &str) -> anyhow::Result<Option<f64>> {
-        let page = reqwest::get(format!("http://{}/metrics", self.admin)).await?.text().await?;
+        let page = crate::http::raw_get(format!("http://{}/metrics", self.admin)).await?.text().await?;
         Ok(page.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok()))
     }
 

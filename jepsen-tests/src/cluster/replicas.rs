@@ -38,7 +38,7 @@ pub fn lists(
 
 /// By names and addresses.
 async fn ask(nodes: Vec<(String, String)>) -> anyhow::Result<Vec<(String, ReplicaList)>> {
-    let http = reqwest::Client::builder().no_proxy().timeout(ANSWER_LIMIT).build()?;
+    let http = crate::http::raw_builder().timeout(ANSWER_LIMIT).build()?;
     let asked = nodes.into_iter().map(|(name, url)| {
         let http = http.clone();
         async move {

@@ -83,7 +83,7 @@ impl<'a> Field<'a> {
     /// What a node tells in its metrics; nothing when it does not answer.
     pub async fn metrics(&self, at: usize) -> Option<String> {
         let admin = self.with(|cluster| cluster.nodes.get(at).map(|node| node.admin.clone()))?;
-        let page = async { reqwest::get(format!("http://{admin}/metrics")).await?.text().await };
+        let page = async { crate::http::raw_get(format!("http://{admin}/metrics")).await?.text().await };
         tokio::time::timeout(ANSWER_LIMIT, page).await.ok()?.ok()
     }
 

@@ -92,7 +92,7 @@ impl Pressure {
 }
 
 async fn cache_bytes(metrics_url: &str) -> Option<u64> {
-    let page = async { reqwest::get(metrics_url).await?.text().await };
+    let page = async { crate::http::raw_get(metrics_url).await?.text().await };
     let page = timeout(REQUEST_LIMIT, page).await.ok()?.ok()?;
     page.lines().find_map(|line| line.strip_prefix("borough_cache_bytes ")?.parse().ok())
 }

@@ -28,7 +28,7 @@ pub async fn restart_router(cluster: &mut Cluster, variables: &[(&str, &str)]) -
 }
 
 async fn scrape(addr: &str) -> Result<String> {
-    Ok(reqwest::get(format!("http://{addr}/metrics")).await?.text().await?)
+    Ok(jepsen_tests::http::raw_get(format!("http://{addr}/metrics")).await?.text().await?)
 }
 
 /// The value of `series`, a metric's name with all its labels.

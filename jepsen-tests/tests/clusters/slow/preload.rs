@@ -499,7 +499,8 @@ async fn wait_disks(cluster: &Cluster, full: &[u64]) -> anyhow::Result<()> {
     until(TAKE_OVER_LIMIT, "nodes to say how their disks are", || async {
         for node in &cluster.nodes {
             let told = format!("borough_disk_full {}", u8::from(full.contains(&node.identity()?.node)));
-            let page = reqwest::get(format!("http://{}/metrics", node.admin)).await?.text().await?;
+            let page =
+                jepsen_tests::http::raw_get(format!("http://{}/metrics", node.admin)).await?.text().await?;
             anyhow::ensure!(page.lines().any(|line| line == told), "{} does not say {told}", node.name());
         }
         Ok(())

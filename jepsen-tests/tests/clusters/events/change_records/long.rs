@@ -24,7 +24,7 @@ async fn events_pass_in_bounded_memory_and_disk_beside_a_stalled_consumer() -> R
     let http = cluster.http();
     http.create_collection("users", &json!({"changes": {"images": "after"}})).await?;
     let (client, url) =
-        (reqwest::Client::builder().no_proxy().build()?, format!("{}/v1/users:watch", http.base()));
+        (jepsen_tests::http::raw_builder().build()?, format!("{}/v1/users:watch", http.base()));
     let open = || {
         client.get(format!("{url}?from=oldest&pageSize=1000")).header("accept", "application/x-ndjson").send()
     };

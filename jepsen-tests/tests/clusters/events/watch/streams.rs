@@ -21,7 +21,7 @@ pub struct Stream {
 
 impl Stream {
     pub async fn open(http: &Http, path: &str, headers: &[(&str, &str)]) -> Result<Self> {
-        let client = reqwest::Client::builder().no_proxy().timeout(HEAL_LIMIT).build()?;
+        let client = jepsen_tests::http::raw_builder().timeout(HEAL_LIMIT).build()?;
         let request = client.get(format!("{}{path}", http.base()));
         let response = headers
             .iter()

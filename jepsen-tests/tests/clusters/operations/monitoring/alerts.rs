@@ -79,7 +79,9 @@ impl Prometheus {
     }
 
     async fn query(&self, query: &str) -> Result<Vec<Value>> {
-        let request = reqwest::Client::new().get(format!("http://{}/api/v1/query", self.port.addr()));
+        let request = jepsen_tests::http::raw_builder()
+            .build()?
+            .get(format!("http://{}/api/v1/query", self.port.addr()));
         let reply: Value = request.query(&[("query", query)]).send().await?.json().await?;
         reply
             .pointer("/data/result")

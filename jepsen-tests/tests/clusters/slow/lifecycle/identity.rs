@@ -98,7 +98,7 @@ async fn reports(data_dir: &Path, words: &str) -> Result<()> {
         let runtime: serde_json::Value =
             serde_json::from_slice(&std::fs::read(data_dir.join("runtime.json"))?)?;
         let admin = runtime.get("admin").and_then(|admin| admin.as_str()).context("no admin address")?;
-        let request = reqwest::Client::new().get(format!("http://{admin}/readyz"));
+        let request = jepsen_tests::http::raw_builder().build()?.get(format!("http://{admin}/readyz"));
         let body = request.timeout(std::time::Duration::from_secs(2)).send().await?.text().await?;
         ensure!(body.lines().any(|line| line.starts_with(words)), "{body}");
         Ok(())

@@ -42,7 +42,7 @@ async fn nodes_are_ready_when_they_have_caught_up() -> anyhow::Result<()> {
 async fn answers(node: &Node, status: u16, words: &str) -> anyhow::Result<()> {
     let url = format!("http://{}/readyz", node.admin);
     until(HEAL_LIMIT, &format!("{} to answer {status}", node.name()), || async {
-        let answer = reqwest::get(&url).await?;
+        let answer = jepsen_tests::http::raw_get(&url).await?;
         let (found, body) = (answer.status().as_u16(), answer.text().await?);
         ensure!(found == status && body.contains(words), "{found}: {body}");
         Ok(())

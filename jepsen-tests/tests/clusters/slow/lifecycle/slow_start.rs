@@ -55,7 +55,7 @@ async fn becomes(cluster: &Cluster, state: &str, replicas: u32) -> Result<()> {
 /// Waits until an admin page has this status and text.
 async fn shows(node: &Node, path: &str, status: u16, text: &str) -> Result<()> {
     until(HEAL_LIMIT, path, || async {
-        let answer = reqwest::get(format!("http://{}{path}", node.admin)).await?;
+        let answer = jepsen_tests::http::raw_get(format!("http://{}{path}", node.admin)).await?;
         let (found, body) = (answer.status().as_u16(), answer.text().await?);
         ensure!(found == status && body.contains(text), "{found}: {body}");
         Ok(())

@@ -74,8 +74,7 @@ async fn prove(cluster: &mut Cluster, past: Past) -> Result<()> {
     let mut person = Box::pin(Person::define(cluster)).await?;
     let start = http.get("/v1/notes:watch").expect(200).await?.json()?;
     // While this stream is open, the router keeps the collection's changes in memory.
-    let stream =
-        reqwest::Client::builder().no_proxy().build()?.get(format!("{}/v1/notes:watch", http.base()));
+    let stream = jepsen_tests::http::raw_builder().build()?.get(format!("{}/v1/notes:watch", http.base()));
     let _stream = stream.header("accept", "application/x-ndjson").send().await?.error_for_status()?;
     Box::pin(person.write()).await?;
     shell.says("backup run --to @", "full backup").await?;

@@ -124,7 +124,7 @@ async fn pages(cluster: &Cluster) -> anyhow::Result<()> {
     for (query, status) in
         [("replica=999999", 404), ("nosuch=1", 400), ("hash=perhaps", 400), ("marker=1", 400)]
     {
-        let answer = reqwest::get(format!("http://{admin}/debug/replicas?{query}")).await?;
+        let answer = jepsen_tests::http::raw_get(format!("http://{admin}/debug/replicas?{query}")).await?;
         check_eq!(answer.status().as_u16(), status, "{query}");
     }
     Ok(())
