@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use borough_proto::ShardId;
 use borough_proto::conditions::{DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR};
-use borough_proto::format::Feature;
 use borough_proto::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, IndexProgress, OperationState};
@@ -72,7 +71,8 @@ fn next(
         }));
     }
     let is_over = match round {
-        0 => map.has(Feature::BuildRounds),
+        // It began below data format 4.
+        0 => true,
         _ if round.is_multiple_of(2) => !(may_end && all_led && reports.iter().copied().all(is_complete)),
         _ => is_confirmed && all_led,
     };
@@ -337,12 +337,11 @@ mod tests {
     }
 
     #[test]
-    fn an_older_build_has_rounds_only_after_the_format_has_risen() {
+    fn a_build_from_before_format_4_takes_its_first_round() {
         let mut catalog = building(format::V3);
-        assert_eq!(decide(&catalog, [(0, 0), (0, 1)], true), None);
+        catalog.map.as_mut().unwrap().format = format::V7;
         let end = decide(&catalog, [(0, 0); 2], true);
         assert_eq!(record(&mut catalog.clone(), end), (0, true));
-        catalog.map.as_mut().unwrap().format = format::V4;
         let change = decide(&catalog, [(0, 0), (0, 1)], true);
         assert_eq!(record(&mut catalog, change), (1, false));
     }

@@ -8,10 +8,7 @@ use super::plan::groups_of;
 
 /// The level of a node's disk, if the node is up.
 pub fn level(node: NodeId, observed: &Observed) -> Option<DiskLevel> {
-    let report = observed.latest(node).filter(|_| observed.is_up(node))?;
-    // An older release does not use its reserve.
-    let outdated = report.disk_full && report.disk_level() == DiskLevel::Free;
-    Some(if outdated { DiskLevel::Exhausted } else { report.disk_level() })
+    observed.latest(node).filter(|_| observed.is_up(node)).map(wire::NodeReport::disk_level)
 }
 
 /// The groups whose best quorum has a full disk, each with the level of the fullest disk in that quorum.

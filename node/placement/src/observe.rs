@@ -63,7 +63,7 @@ fn term((_, replica): &(NodeId, &wire::ReplicaReport)) -> u64 {
     replica.term
 }
 
-/// All that a replica stores. Releases before 0.6 report only its documents.
+/// All that a replica stores.
 #[doc(hidden)]
 pub fn size_of_replica(replica: &wire::ReplicaReport) -> u64 {
     replica.bytes.saturating_add(replica.other_bytes)

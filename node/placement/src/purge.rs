@@ -8,7 +8,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState};
@@ -73,7 +72,7 @@ pub fn next(
     stamp_ms: u64,
 ) -> Vec<Change> {
     let Some((operation, purge)) = current(catalog) else {
-        let is_due = is_start_due(catalog, map, period, stamp_ms);
+        let is_due = is_start_due(catalog, period, stamp_ms);
         return Vec::from_iter(is_due.then_some(Change::StartPurge(stamp_ms)));
     };
     if is_ahead(purge.through_ms, stamp_ms) {
@@ -87,11 +86,10 @@ pub fn next(
 
 /// Whether a purge should start although nobody has asked for one. With a `period` of zero, that happens only to replace
 /// an `erasedThrough` that is in the future.
-fn is_start_due(catalog: &wire::Catalog, map: &wire::ClusterMap, period: Duration, stamp_ms: u64) -> bool {
+fn is_start_due(catalog: &wire::Catalog, period: Duration, stamp_ms: u64) -> bool {
     // The distance counts in both directions, or a request from a clock that was far ahead would stop periodic purges.
     let since_request = Duration::from_millis(stamp_ms.abs_diff(catalog.purge_requested_ms));
-    // Starting a purge raises the data format. A mere setting must not do that, because it rules out a rollback.
-    let is_period_over = !period.is_zero() && since_request >= period && map.has(Feature::Purge);
+    let is_period_over = !period.is_zero() && since_request >= period;
     // A refuted time has already had its new request, which the operator may have cancelled on purpose.
     let must_replace_time = is_ahead(catalog.erased_through_ms, stamp_ms) && !is_erased_time_refuted(catalog);
     is_period_over || must_replace_time

@@ -16,7 +16,6 @@ pub mod seeds;
 
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::http_api::{MoveStatus, OperationStatus};
 use borough_proto::shard_count::{self, SplitRules};
 use borough_proto::wire::reshard_change::Start;
@@ -76,7 +75,7 @@ fn start_of(
 ) -> Result<Start, String> {
     let ids: Vec<u32> = sources.iter().map(|info| info.id).collect();
     let mut nodes: Vec<u64> = shard.replicas.iter().map(|replica| replica.node).collect();
-    let is_local = sources.len() == 1 && seeds::is_local(map, observed, shard);
+    let is_local = sources.len() == 1 && seeds::is_local(observed, shard);
     let relayed =
         || map.running_reshards().filter(|running| !running.local && !is_local).nth(RELAYED_MAX - 1);
     rival(map, &ids, &nodes).or_else(relayed).map(wait_for).map_or(Ok(()), Err)?;
@@ -90,7 +89,7 @@ fn start_of(
         }
         let fits = |report: &wire::NodeReport| {
             let spare_bytes = report.disk_free_bytes.saturating_sub(observed.reserve_bytes(report));
-            spare_bytes >= copy_bytes(map, observed, report, sources.iter().copied())
+            spare_bytes >= copy_bytes(observed, report, sources.iter().copied())
         };
         if !observed.has_room(node) || !observed.latest(node).is_some_and(fits) {
             return Err(format!("node {id} lacks the disk space for a second copy of the shard"));
@@ -105,21 +104,18 @@ fn start_of(
     Ok(Start { sources: ids, nodes, bytes, local_targets: if is_local { 2 } else { 0 }, asked: false })
 }
 
-/// Whether the node's new replicas get trees of their own in fjall. Below format 4, they share one database, which
-/// needs room to be rewritten whole.
-fn is_on_fjall(map: &wire::ClusterMap, report: &wire::NodeReport) -> bool {
-    map.has(Feature::ReplicaTrees)
-        && report.conversion.is_none()
+/// Whether the node's new replicas go to fjall.
+fn is_on_fjall(report: &wire::NodeReport) -> bool {
+    report.conversion.is_none()
         && report.replicas.iter().all(|replica| replica.engine() == StorageEngine::Fjall)
 }
 
-fn disk_per_byte(map: &wire::ClusterMap, report: &wire::NodeReport) -> u64 {
-    shard_count::disk_per_byte(is_on_fjall(map, report))
+fn disk_per_byte(report: &wire::NodeReport) -> u64 {
+    shard_count::disk_per_byte(is_on_fjall(report))
 }
 
 /// The disk space that the node of `report` needs for a copy of `sources`.
 pub(crate) fn copy_bytes<'a>(
-    map: &wire::ClusterMap,
     observed: &Observed,
     report: &wire::NodeReport,
     sources: impl IntoIterator<Item = &'a wire::ShardInfo>,
@@ -128,8 +124,8 @@ pub(crate) fn copy_bytes<'a>(
         let shard = ShardId(info.id);
         let (bytes, documents) =
             (bytes_of(shard, observed), observed.replicas(shard).map(|(_, it)| it.keys).max());
-        shard_count::copy_bytes(bytes, documents.unwrap_or(0), is_on_fjall(map, report))
-            .saturating_add(observed.other_bytes(shard).saturating_mul(disk_per_byte(map, report)))
+        shard_count::copy_bytes(bytes, documents.unwrap_or(0), is_on_fjall(report))
+            .saturating_add(observed.other_bytes(shard).saturating_mul(disk_per_byte(report)))
     };
     sources.into_iter().map(of_shard).fold(0, u64::saturating_add)
 }

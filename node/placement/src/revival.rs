@@ -37,7 +37,7 @@ pub fn lack_of_room(map: &wire::ClusterMap, observed: &Observed, chosen: &[Survi
         let report = observed.latest(NodeId(node))?;
         let is_here =
             |info: &&wire::ShardInfo| chosen.iter().any(|one| one.node == node && one.shard == info.id);
-        let needed = copy_bytes(map, observed, report, map.shards.iter().filter(is_here))
+        let needed = copy_bytes(observed, report, map.shards.iter().filter(is_here))
             .saturating_add(observed.reserve_bytes(report));
         (report.disk_free_bytes < needed).then(|| needs_room(node, needed))
     })

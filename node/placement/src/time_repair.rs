@@ -2,7 +2,6 @@
 
 use borough_proto::conditions::text;
 use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{OperationStatus, TIME_AHEAD_MS_MAX, TimeRepairPlan};
 use borough_proto::wire::{self, NodeState};
 use borough_proto::{NodeId, ShardId};
@@ -18,8 +17,8 @@ fn newest(observed: &Observed, shard: u32) -> Option<&wire::ReplicaReport> {
 
 /// The latest creation time of a token whose expiry a repair can correct, or 0.
 pub fn newest_token_ms(map: &wire::ClusterMap) -> u64 {
-    let security = map.security.iter().filter(|_| map.has(Feature::TokenTimeRepair));
-    let expiring = security.flat_map(|security| &security.tokens).filter(|token| token.expires_ms.is_some());
+    let tokens = map.security.iter().flat_map(|security| &security.tokens);
+    let expiring = tokens.filter(|token| token.expires_ms.is_some());
     expiring.map(|token| token.created_ms).max().unwrap_or(0)
 }
 
@@ -41,7 +40,7 @@ pub fn plan(
     let mut plan = TimeRepairPlan::default();
     plan.time_ms = now_ms;
     plan.ahead_ms = shards.iter().map(|&(_, ms)| ms).chain(in_catalog).max().unwrap_or(0);
-    plan.repairs_tokens = map.has(Feature::TokenTimeRepair);
+    plan.repairs_tokens = true;
     plan.shards = shards.into_iter().map(|(id, _)| id).collect();
     plan.operation = current(catalog).map(|operation| operation.id.to_string());
     plan
@@ -150,13 +149,12 @@ mod tests {
             vec![token(brief_ms, Some(3000)), token(NOW - DAY, Some(90 * DAY)), token(NOW + 9 * DAY, None)]
         };
         let silent = Observed::new(Duration::from_secs(3), Duration::from_secs(60));
-        let feature = Feature::TokenTimeRepair;
+        let feature = borough_proto::format::Feature::TokenTimeRepair;
         for (format, ahead_ms) in [(feature.format_before(), 0), (feature.format(), DAY)] {
             let (mut catalog, mut map) = cluster();
             map.format = format;
             map.security = Some(wire::Security { tokens: tokens(NOW + DAY), ..Default::default() });
-            let found = plan(&catalog, &map, &silent, NOW);
-            assert_eq!((found.ahead_ms, found.repairs_tokens), (ahead_ms, ahead_ms > 0));
+            assert_eq!(plan(&catalog, &map, &silent, NOW).ahead_ms, DAY);
             let epoch = map.epoch;
             catalog.map = Some(map);
             run(
@@ -166,7 +164,7 @@ mod tests {
             let map = catalog.map.as_ref().unwrap();
             assert_eq!(map.security.as_ref().unwrap().tokens, tokens(NOW + DAY - ahead_ms));
             assert_eq!((map.format, map.epoch > epoch), (format, ahead_ms > 0), "routers need a new epoch");
-            assert_eq!(plan(&catalog, map, &silent, NOW).ahead_ms, 0);
+            assert_eq!(plan(&catalog, map, &silent, NOW).ahead_ms, DAY - ahead_ms);
         }
     }
 

@@ -416,8 +416,7 @@ impl Driver<'_> {
 
     /// Waiting would keep the copy, and with it the disk full.
     fn check_disks(&self) -> Result<()> {
-        let map = self.node.map.get();
-        room::check_disks(map.wire(), &self.node.control.observed.lock(), &self.reshard.targets)
+        room::check_disks(&self.node.control.observed.lock(), &self.reshard.targets)
     }
 
     /// Nothing repairs a target, and its nodes cannot be drained while it waits.

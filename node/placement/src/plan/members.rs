@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::format::Feature;
 use borough_proto::wire::{self, MoveStep, NodeState};
 use borough_proto::{GroupId, NodeId};
 
@@ -33,9 +32,7 @@ pub(super) fn moves(
     let mut members = final_nodes(info, in_progress);
     let stays = |node: &&wire::NodeInfo| node.state() == NodeState::Member;
     let expected: BTreeSet<NodeId> = map.nodes.iter().filter(stays).map(|node| NodeId(node.id)).collect();
-    // A meta leader of an older release would shrink a larger group again.
-    let factor = if map.has(Feature::SetReplicas) { cluster.replication_factor } else { 0 };
-    let most = META_REPLICAS_MAX.max(factor);
+    let most = META_REPLICAS_MAX.max(cluster.replication_factor);
     let mut moves = Vec::new();
     // Each move gets closer to the target, and each node leaves or joins at most once.
     while moves.len() <= map.nodes.len() * 2

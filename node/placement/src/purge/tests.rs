@@ -169,14 +169,12 @@ async fn the_erased_time_falls_only_if_it_is_in_the_future() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_period_counts_from_the_last_request_and_never_raises_the_format() {
+async fn the_period_counts_from_the_last_request() {
     let mut cluster = Cluster::new();
     let is_due = |cluster: &Cluster, now_ms| {
         let steps = next(&cluster.catalog, cluster.map(), &cluster.observed, Duration::from_secs(1), now_ms);
         steps == [Change::StartPurge(now_ms)]
     };
-    assert!(!is_due(&cluster, 5000));
-    cluster.apply(Change::RaiseFormat(format::V4));
     assert!(is_due(&cluster, 5000));
     cluster.apply(Change::StartPurge(5000));
     assert!(!is_due(&cluster, 9000), "one is running");

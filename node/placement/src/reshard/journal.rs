@@ -27,11 +27,11 @@ impl<'a> Journal<'a> {
     ) -> Self {
         let room = |replica: &wire::ReplicaInfo| {
             let report = observed.latest(NodeId(replica.node))?;
-            let on_sled = if is_on_fjall(map, report) { 0 } else { report.disk_reserve_bytes };
+            let on_sled = if is_on_fjall(report) { 0 } else { report.disk_reserve_bytes };
             let free = report.disk_free_bytes.saturating_sub(on_sled.max(disk_free_bytes_min));
-            let spare = free.saturating_sub(copy_bytes(map, observed, report, sources));
+            let spare = free.saturating_sub(copy_bytes(observed, report, sources));
             // The other half is for the documents that are added meanwhile.
-            Some(spare / 2 / disk_per_byte(map, report))
+            Some(spare / 2 / disk_per_byte(report))
         };
         let rooms = sources.iter().flat_map(|info| &info.replicas).map(|replica| room(replica).unwrap_or(0));
         let size = |shard| bytes_of(shard, observed).saturating_add(observed.other_bytes(shard));

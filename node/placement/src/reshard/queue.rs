@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::shard_count::{SplitRules, limit_factor_min};
 use borough_proto::wire::reshard_change::Start;
@@ -210,9 +209,6 @@ pub fn of(
 
 /// The turn of every split and merge, if the catalog would refuse to start any.
 fn cluster_obstacle(catalog: &wire::Catalog, map: &wire::ClusterMap) -> Option<Turn> {
-    if let Err(reason) = Feature::Resharding.check_nodes(map) {
-        return Some(held(reason, "upgrade all nodes"));
-    }
     if let Some(repair) = time_repairs::current(catalog) {
         let reason = format!("operation {} is repairing the shards' time", repair.id);
         return Some(held(reason, "let it finish; `borough cluster status` shows what it waits for"));
@@ -317,10 +313,7 @@ impl<'a> Round<'a> {
 
     /// What is in the way, apart from a lack of disk space.
     fn hindrance(&self, host: &wire::ShardInfo, sources: &[&wire::ShardInfo]) -> Option<Turn> {
-        let is_alone = !self.map.has(Feature::ConcurrentSplits);
-        if (is_alone && !self.sources.is_empty())
-            || sources.iter().any(|info| self.sources.contains(&info.id))
-        {
+        if sources.iter().any(|info| self.sources.contains(&info.id)) {
             return Some(Turn::Later);
         }
         let unsettled = || sources.iter().find_map(|info| self.unsettled(info));
@@ -340,7 +333,7 @@ impl<'a> Round<'a> {
             let reason = format!("the cluster has reached its limit of {SHARDS_MAX} shards");
             return Some(held(reason, "raise placement.split-bytes, or merge small shards"));
         }
-        let is_relayed = || sources.len() > 1 || !seeds::is_local(self.map, self.observed, host);
+        let is_relayed = || sources.len() > 1 || !seeds::is_local(self.observed, host);
         let is_busy = host.replicas.iter().any(|replica| self.nodes.contains(&replica.node));
         (is_busy || (self.relayed >= RELAYED_MAX && is_relayed())).then_some(Turn::Later)
     }

@@ -38,7 +38,7 @@ pub fn due(
     let least_room = room::least(map, observed, &[widest]);
     let has_room = |bytes: u64| {
         least_room.as_ref().is_none_or(|room| {
-            let per_byte = observed.latest(NodeId(room.node)).map_or(1, |report| disk_per_byte(map, report));
+            let per_byte = observed.latest(NodeId(room.node)).map_or(1, disk_per_byte);
             room.spare_bytes().saturating_sub(node_bytes) >= room_to_grow(bytes.saturating_mul(per_byte))
         })
     };

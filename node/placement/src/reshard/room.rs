@@ -47,10 +47,9 @@ pub(super) fn least(
     nodes.dedup();
     let rooms = nodes.into_iter().filter_map(|node| {
         let report = observed.latest(NodeId(node))?;
-        let copy_bytes = copy_bytes(map, observed, report, shards.iter().copied());
+        let copy_bytes = copy_bytes(observed, report, shards.iter().copied());
         // A purge gives the space of its rewrite back. On fjall, the rewrite needs no room for compactions.
-        let rewrite_bytes =
-            if is_on_fjall(map, report) { copy_bytes / disk_per_byte(map, report) } else { copy_bytes };
+        let rewrite_bytes = if is_on_fjall(report) { copy_bytes / disk_per_byte(report) } else { copy_bytes };
         let borrowed_bytes = if is_rewriting(map, report) { rewrite_bytes } else { 0 };
         let free_bytes = report.disk_free_bytes.saturating_add(borrowed_bytes);
         Some(DiskRoom { node, free_bytes, copy_bytes, reserve_bytes: observed.reserve_bytes(report) })
@@ -81,11 +80,7 @@ pub(super) fn borrowed(
 
 /// Fails if the copy in `targets` has to be given up: it has filled a disk, or a target has no quorum without a full one.
 /// A minority of disks that are full for other reasons would gain nothing by that.
-pub fn check_disks(
-    map: &wire::ClusterMap,
-    observed: &Observed,
-    targets: &[wire::ShardInfo],
-) -> Result<(), String> {
+pub fn check_disks(observed: &Observed, targets: &[wire::ShardInfo]) -> Result<(), String> {
     let is_copy =
         |replica: &&wire::ReplicaReport| !replica.meta && targets.iter().any(|info| info.id == replica.shard);
     let is_filled_by_copy = |report: &wire::NodeReport| {
@@ -93,7 +88,7 @@ pub fn check_disks(
         let passes = report.replicas.iter().filter_map(|replica| replica.pass.as_ref());
         let copied = copied.chain(passes.map(|pass| pass.other_bytes)).fold(0, u64::saturating_add);
         let lacking = observed.reserve_bytes(report).saturating_sub(report.disk_free_bytes);
-        (1..=copied.saturating_mul(disk_per_byte(map, report))).contains(&lacking)
+        (1..=copied.saturating_mul(disk_per_byte(report))).contains(&lacking)
     };
     for info in targets {
         let nodes = info.replicas.iter().map(|replica| NodeId(replica.node));

@@ -4,7 +4,6 @@
 //! replica as of one log entry, the **checkpoint**. That **pass** writes a **seed**, the first contents, for each target.
 //! Replicas of a target must be identical (I5), so the nodes report hashes of their seeds, and [`judge`] compares them.
 
-use borough_proto::format::Feature;
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::{NodeId, ShardId, wire};
 
@@ -16,11 +15,10 @@ use crate::catalog::reshard::{TARGETS_MAX, shards_ahead};
 const EQUAL_PASSES_MIN: usize = 2;
 
 /// Whether the nodes of `shard` can split it locally. Only fjall gains from records that arrive in key order.
-pub(super) fn is_local(map: &wire::ClusterMap, observed: &Observed, shard: &wire::ShardInfo) -> bool {
-    let has_tables = |replica: &wire::ReplicaInfo| {
-        observed.latest(NodeId(replica.node)).is_some_and(|report| is_on_fjall(map, report))
-    };
-    map.has(Feature::LocalSplits) && shard.replicas.iter().all(has_tables)
+pub(super) fn is_local(observed: &Observed, shard: &wire::ShardInfo) -> bool {
+    let has_tables =
+        |replica: &wire::ReplicaInfo| observed.latest(NodeId(replica.node)).is_some_and(is_on_fjall);
+    shard.replicas.iter().all(has_tables)
 }
 
 /// The targets for an automatic local split of `shard`: so many that neither the number of nodes nor their size splits

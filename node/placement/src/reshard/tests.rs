@@ -111,33 +111,32 @@ fn observing(report: wire::NodeReport) -> Observed {
     observed
 }
 
-fn map_at(format: u32, shards: u32) -> wire::ClusterMap {
-    wire::ClusterMap { format, ..Cluster::new(1, shards).map().wire().clone() }
+fn map_of(shards: u32) -> wire::ClusterMap {
+    Cluster::new(1, shards).map().wire().clone()
 }
 
 #[test]
 fn a_copy_needs_the_disk_space_of_its_engine() {
     use StorageEngine::{Fjall, Sled, Unspecified};
-    let fits = |format, report| {
-        let map = map_at(format, 1);
+    let fits = |report| {
+        let map = map_of(1);
         start(&map, &observing(report), &map.shards[0], false).is_ok()
     };
-    let with = |engine| [8, 9, 15, 16].map(|gib| fits(format::V4, large_shard(engine, gib * GIB)));
+    let with = |engine| [8, 9, 15, 16].map(|gib| fits(large_shard(engine, gib * GIB)));
     assert_eq!(with(Fjall), [false, true, true, true]);
     assert_eq!([with(Sled), with(Unspecified)], [[false, false, false, true]; 2]);
 
     let tight = large_shard(Fjall, 15 * GIB);
-    assert!(!fits(format::V3, tight.clone()), "all replicas share one database");
     let converting = wire::NodeReport { conversion: Some(wire::ConversionReport::default()), ..tight };
-    assert!(!fits(format::V4, converting), "its new replicas go to sled");
+    assert!(!fits(converting), "its new replicas go to sled");
     let mut tiny = large_shard(Fjall, 16 * GIB);
     tiny.replicas[0].keys = 100_000_000;
-    assert!(fits(format::V4, tiny), "fjall never needs more than sled");
+    assert!(fits(tiny), "fjall never needs more than sled");
 }
 
 #[test]
 fn a_copy_needs_room_for_all_records_and_leaves_the_reserve() {
-    let map = map_at(format::V4, 1);
+    let map = map_of(1);
     let fits = |gib: u64| {
         let mut report = large_shard(StorageEngine::Fjall, gib * GIB);
         (report.replicas[0].other_bytes, report.replicas[0].keys) = (10 * GIB, 0);
@@ -156,7 +155,7 @@ fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
         (report.disk_reserve_bytes, report.replicas[0].keys) = (10 * GIB, 0);
         Journal::new(map, &observing(report), &map.shards, GIB, HELD_BYTES_MAX).bytes_max
     };
-    let (mut map, least) = (map_at(format::V4, 1), HELD_BYTES_MAX);
+    let (mut map, least) = (map_of(1), HELD_BYTES_MAX);
     let with = |engine, free: [u64; 3]| free.map(|gib| bytes_max(&map, large_shard(engine, gib * GIB)));
     assert_eq!(with(Sled, [16, 34, 1000]), [least, GIB, 4 * GIB]);
     assert_eq!(with(Fjall, [8, 13, 1000]), [least, GIB, 4 * GIB]);
@@ -165,7 +164,7 @@ fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
     let mut small = roomy.clone();
     small.replicas[0].bytes = 1000;
     assert_eq!(bytes_max(&map, small), least);
-    assert_eq!(bytes_max(&map_at(format::V4, 2), roomy.clone()), 2 * GIB, "the sources of a merge share it");
+    assert_eq!(bytes_max(&map_of(2), roomy.clone()), 2 * GIB, "the sources of a merge share it");
     map.shards[0].replicas.push(wire::ReplicaInfo { node: 2, ..Default::default() });
     assert_eq!(bytes_max(&map, roomy), least, "the disk of node 2 is unknown");
 }
@@ -173,14 +172,14 @@ fn a_journal_may_grow_with_its_shard_as_far_as_the_disk_allows() {
 #[test]
 fn a_copy_is_given_up_if_it_has_filled_a_disk_or_cannot_go_on() {
     let replicas = (1..=3).map(|node| wire::ReplicaInfo { node, ..Default::default() }).collect();
-    let (map, targets) = (map_at(format::V4, 1), [wire::ShardInfo { id: 7, replicas, ..Default::default() }]);
+    let targets = [wire::ShardInfo { id: 7, replicas, ..Default::default() }];
     let goes_on = |copied: u64, free: [u64; 3]| {
         let mut observed = observing(wire::NodeReport::default()).with_disk_free_bytes_min(1000);
         for (node, disk_free_bytes) in (1..).zip(free) {
             let replicas = vec![wire::ReplicaReport { shard: 7, other_bytes: copied, ..Default::default() }];
             observed.report(wire::NodeReport { node, disk_free_bytes, replicas, ..Default::default() });
         }
-        room::check_disks(&map, &observed, &targets).is_ok()
+        room::check_disks(&observed, &targets).is_ok()
     };
     assert!(goes_on(500, [1000, 1000, 1000]));
     assert!(!goes_on(500, [1000, 1000, 900]));
@@ -190,7 +189,7 @@ fn a_copy_is_given_up_if_it_has_filled_a_disk_or_cannot_go_on() {
 
 #[test]
 fn many_writes_or_an_import_fill_a_journal() {
-    let map = map_at(format::V4, 1);
+    let map = map_of(1);
     let after = |entries: u64, added: u64| {
         let mut report = large_shard(StorageEngine::Fjall, 1000 * GIB);
         report.replicas[0].applied_index = 100_000_000 + entries;

@@ -247,7 +247,7 @@ fn a_disk_must_hold_the_copies_of_all_its_survivors() {
     let mut report =
         wire::NodeReport { node: 3, replicas: vec![replica(0), replica(1)], ..Default::default() };
     observed.report(report.clone());
-    report.disk_free_bytes = copy_bytes(map.wire(), &observed, &report, &map.shards()[..1]) / 2 * 3;
+    report.disk_free_bytes = copy_bytes(&observed, &report, &map.shards()[..1]) / 2 * 3;
     observed.report(report);
     let chosen = [0, 1].map(|shard| Survivor { shard, ..survivor(3, 1, 9) });
     assert_eq!(lack_of_room(map.wire(), &observed, &chosen[..1]), None);

@@ -45,18 +45,17 @@ fn source(reshard: &wire::Reshard, applied_index: u64, seeds: Option<wire::Seeds
 }
 
 #[test]
-fn a_split_is_local_only_at_format_6_and_with_all_replicas_on_fjall() {
+fn a_split_is_local_only_with_all_replicas_on_fjall() {
     use StorageEngine::{Fjall, Sled};
-    let local_targets = |format, engines: [StorageEngine; 3], merge| {
-        let map = wire::ClusterMap { format, ..cluster(3, 2, false).map().wire().clone() };
+    let local_targets = |engines: [StorageEngine; 3], merge| {
+        let map = cluster(3, 2, false).map().wire().clone();
         let replicas =
             |engine: StorageEngine| vec![wire::ReplicaReport { engine: engine.into(), ..Default::default() }];
         start(&map, &reporting(engines.map(replicas).into()), &map.shards[0], merge).unwrap().local_targets
     };
-    assert_eq!(local_targets(format::V6, [Fjall; 3], false), 2);
-    assert_eq!(local_targets(format::V5, [Fjall; 3], false), 0);
-    assert_eq!(local_targets(format::V6, [Fjall, Sled, Fjall], false), 0);
-    assert_eq!(local_targets(format::V6, [Fjall; 3], true), 0);
+    assert_eq!(local_targets([Fjall; 3], false), 2);
+    assert_eq!(local_targets([Fjall, Sled, Fjall], false), 0);
+    assert_eq!(local_targets([Fjall; 3], true), 0);
 }
 
 #[test]

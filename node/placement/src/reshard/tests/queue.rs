@@ -9,8 +9,9 @@ pub(super) const LARGE: u64 = 2 * SPLIT_BYTES;
 const REST_MS: u64 = REST_MIN.as_secs() * 1000;
 
 /// Nodes 1 to 3 have shard 0, nodes 4 to 6 have shard 1, and so on in a circle.
-pub(super) fn spread(nodes: u64, shards: u32, format: u32) -> Cluster {
-    let init = wire::InitCatalog { shards, replicas: 3, format, auto_split: true, ..Default::default() };
+pub(super) fn spread(nodes: u64, shards: u32) -> Cluster {
+    let init =
+        wire::InitCatalog { shards, replicas: 3, format: format::V7, auto_split: true, ..Default::default() };
     let mut cluster = Cluster::of(nodes, init);
     for info in &mut cluster.0.map.as_mut().unwrap().shards {
         let role = ReplicaRole::Voter.into();
@@ -102,23 +103,21 @@ fn only(large: &'static [u32]) -> impl Fn(u32) -> u64 {
 }
 
 #[test]
-fn each_node_takes_part_in_one_split_and_an_older_cluster_has_only_one() {
-    for (format, expected) in [(format::V7, 3), (format::V6, 1)] {
-        let mut cluster = spread(9, 18, format);
-        let observed = reporting(&cluster, |_| LARGE);
-        assert_eq!(start_all(&mut cluster, &observed, 2).len(), expected);
-        let all = listed(&cluster, &observed, 2);
-        assert!(all.len() == 18 - expected && all.iter().all(|due| due.turn == Turn::Later), "{all:?}");
-        let nodes: BTreeSet<u64> = running(&cluster).iter().flat_map(wire::Reshard::nodes).collect();
-        assert_eq!(nodes.len(), expected * 3);
-        let late = Start { sources: vec![0], nodes: vec![1, 2, 3], ..Default::default() };
-        assert!(cluster.change(0, Action::Start(late)).refused.contains("wait for it or cancel it"));
-    }
+fn each_node_takes_part_in_one_split() {
+    let mut cluster = spread(9, 18);
+    let observed = reporting(&cluster, |_| LARGE);
+    assert_eq!(start_all(&mut cluster, &observed, 2).len(), 3);
+    let all = listed(&cluster, &observed, 2);
+    assert!(all.len() == 15 && all.iter().all(|due| due.turn == Turn::Later), "{all:?}");
+    let nodes: BTreeSet<u64> = running(&cluster).iter().flat_map(wire::Reshard::nodes).collect();
+    assert_eq!(nodes.len(), 9);
+    let late = Start { sources: vec![0], nodes: vec![1, 2, 3], ..Default::default() };
+    assert!(cluster.change(0, Action::Start(late)).refused.contains("wait for it or cancel it"));
 }
 
 #[test]
 fn a_merge_shares_no_source_with_a_split() {
-    let mut cluster = spread(6, 12, format::V7);
+    let mut cluster = spread(6, 12);
     let observed = reporting(&cluster, only(&[1]));
     assert_eq!(start_all(&mut cluster, &observed, 2), [1]);
     let merge = Start { sources: vec![0, 1], nodes: vec![1, 2, 3], ..Default::default() };
@@ -127,7 +126,7 @@ fn a_merge_shares_no_source_with_a_split() {
 
 #[test]
 fn the_meta_leader_relays_only_a_few_copies() {
-    let mut cluster = spread(18, 36, format::V7);
+    let mut cluster = spread(18, 36);
     let mut observed = reporting(&cluster, |_| LARGE);
     for node in 1..=18 {
         let conversion = Some(wire::ConversionReport::default());
@@ -140,7 +139,7 @@ fn the_meta_leader_relays_only_a_few_copies() {
 
 #[test]
 fn splits_pause_and_end_in_any_order() {
-    let mut cluster = spread(9, 18, format::V7);
+    let mut cluster = spread(9, 18);
     let observed = reporting(&cluster, |_| LARGE);
     start_all(&mut cluster, &observed, 2);
     let [first, second, third] = running(&cluster).try_into().unwrap();
@@ -163,7 +162,7 @@ fn splits_pause_and_end_in_any_order() {
 
 #[test]
 fn the_sources_of_a_late_commit_stay_until_their_nodes_know_of_it() {
-    let mut cluster = spread(6, 12, format::V7);
+    let mut cluster = spread(6, 12);
     let observed = reporting(&cluster, only(&[0, 1]));
     start_all(&mut cluster, &observed, 2);
     let [first, second] = running(&cluster).try_into().unwrap();
@@ -192,7 +191,7 @@ fn the_sources_of_a_late_commit_stay_until_their_nodes_know_of_it() {
 #[test]
 fn a_deleted_collection_holds_no_split_and_a_wait_for_the_whole_cluster_is_named() {
     let deletion = |subject: &str| wire::Unconfirmed { subject: subject.to_owned(), deleted: 9, epoch: 1 };
-    let mut cluster = spread(6, 12, format::V7);
+    let mut cluster = spread(6, 12);
     let observed = reporting(&cluster, only(&[0]));
     let reason = |change: &dyn Fn(&mut wire::Catalog)| {
         let mut changed = Cluster(cluster.0.clone());
@@ -222,7 +221,7 @@ fn a_deleted_collection_holds_no_split_and_a_wait_for_the_whole_cluster_is_named
 #[test]
 fn a_larger_cluster_doubles_its_shards_in_as_few_rounds() {
     let rounds = |nodes: u64| {
-        let (mut cluster, mut rounds) = (spread(nodes, nodes as u32, format::V7), 0);
+        let (mut cluster, mut rounds) = (spread(nodes, nodes as u32), 0);
         loop {
             let observed = reporting(&cluster, |_| 0);
             if start_all(&mut cluster, &observed, 2).is_empty() {
@@ -239,7 +238,7 @@ fn a_larger_cluster_doubles_its_shards_in_as_few_rounds() {
 
 #[test]
 fn splits_for_new_nodes_make_no_more_shards_than_needed() {
-    let mut cluster = spread(9, 16, format::V7);
+    let mut cluster = spread(9, 16);
     let observed = reporting(&cluster, |_| 0);
     assert_eq!(start_all(&mut cluster, &observed, 2).len(), 2);
     assert_eq!(listed(&cluster, &observed, 2), []);
@@ -247,7 +246,7 @@ fn splits_for_new_nodes_make_no_more_shards_than_needed() {
 
 #[test]
 fn only_its_own_nodes_hold_a_split_back() {
-    let mut cluster = spread(6, 12, format::V7);
+    let mut cluster = spread(6, 12);
     let (state, running) = (OperationState::Running.into(), wire::MoveStep::Pending.into());
     let moves = vec![wire::Move {
         group: borough_proto::GroupId::from(ShardId(3)).get(),
@@ -275,7 +274,7 @@ fn only_its_own_nodes_hold_a_split_back() {
 #[test]
 fn a_split_names_what_its_shard_lacks() {
     let reason = |change: fn(&mut wire::ClusterMap, &mut wire::NodeReport)| {
-        let mut cluster = spread(6, 12, format::V7);
+        let mut cluster = spread(6, 12);
         let mut observed = reporting(&cluster, only(&[0]));
         let mut report = observed.latest(NodeId(2)).unwrap().clone();
         change(cluster.0.map.as_mut().unwrap(), &mut report);
@@ -291,7 +290,7 @@ fn a_split_names_what_its_shard_lacks() {
 
 #[test]
 fn replacing_a_dead_node_splits_nothing() {
-    let cluster = spread(4, 6, format::V7);
+    let cluster = spread(4, 6);
     let mut observed = reporting(&cluster, |_| 0);
     assert!(!listed(&cluster, &observed, 2).is_empty());
     observed.lose(NodeId(4));
@@ -300,7 +299,7 @@ fn replacing_a_dead_node_splits_nothing() {
 
 #[test]
 fn a_failed_split_starts_again_once_its_node_is_back_and_rests_longer_each_time() {
-    let mut cluster = spread(3, 6, format::V7);
+    let mut cluster = spread(3, 6);
     let observed = reporting(&cluster, only(&[0]));
     start_all(&mut cluster, &observed, 1);
     for rests in [1, 2, 4] {
@@ -317,7 +316,7 @@ fn a_failed_split_starts_again_once_its_node_is_back_and_rests_longer_each_time(
 #[test]
 fn a_split_that_a_restore_has_cancelled_starts_again_but_an_operator_gets_an_hour() {
     for by_restore in [true, false] {
-        let mut cluster = spread(6, 12, format::V7);
+        let mut cluster = spread(6, 12);
         let observed = reporting(&cluster, only(&[0, 1]));
         start_all(&mut cluster, &observed, 1);
         let all = running(&cluster);
@@ -349,18 +348,14 @@ fn a_split_that_a_restore_has_cancelled_starts_again_but_an_operator_gets_an_hou
 
 #[test]
 fn what_an_operator_asked_for_starts_again_until_it_ends_well_or_is_cancelled() {
-    for (format, sources) in [(format::V7, vec![0]), (format::V7, vec![0, 1]), (format::V6, vec![0])] {
-        let mut cluster = spread(6, 12, format);
+    for sources in [vec![0], vec![0, 1]] {
+        let mut cluster = spread(6, 12);
         cluster.0.map.as_mut().unwrap().resharding.as_mut().unwrap().automatic = false;
         let observed = reporting(&cluster, |_| 0);
         let asked =
             Start { sources: sources.clone(), nodes: vec![1, 2, 3], asked: true, ..Default::default() };
         cluster.change(0, Action::Start(asked));
         end_all(&mut cluster, &failure());
-        if format == format::V6 {
-            assert_eq!(listed(&cluster, &observed, REST_MS + 1), []);
-            continue;
-        }
         assert!(held(&listed(&cluster, &observed, 2), 0).remedy.ends_with("`borough cluster cancel 1`"));
         let mut cancelled = Cluster(cluster.0.clone());
         assert!(control(&mut cancelled, 1, wire::Control::Cancel).changed);
@@ -377,7 +372,7 @@ fn what_an_operator_asked_for_starts_again_until_it_ends_well_or_is_cancelled() 
 
 #[test]
 fn many_short_splits_push_out_neither_a_long_one_nor_one_that_has_to_start_again() {
-    let mut cluster = spread(9, 18, format::V7);
+    let mut cluster = spread(9, 18);
     let on = |shard: u32, asked| {
         let nodes = (u64::from(shard) * 3 + 1..).take(3).collect();
         Action::Start(Start { sources: vec![shard], nodes, asked, ..Default::default() })
@@ -403,7 +398,7 @@ fn many_short_splits_push_out_neither_a_long_one_nor_one_that_has_to_start_again
 
 #[test]
 fn a_copy_on_other_nodes_hides_no_lack_of_room() {
-    let mut cluster = spread(6, 12, format::V7);
+    let mut cluster = spread(6, 12);
     let observed = reporting(&cluster, only(&[1]));
     start_all(&mut cluster, &observed, 2);
     let map = cluster.map();
@@ -413,7 +408,7 @@ fn a_copy_on_other_nodes_hides_no_lack_of_room() {
 
 #[test]
 fn an_index_becomes_ready_during_a_split() {
-    let mut cluster = spread(3, 1, format::V7);
+    let mut cluster = spread(3, 1);
     let mut observed = reporting(&cluster, |_| LARGE);
     start_all(&mut cluster, &observed, 2);
     let fields = vec![wire::IndexField { path: "a".to_owned(), ..Default::default() }];

@@ -87,10 +87,8 @@ fn only_a_cluster_that_started_small_evens_out_its_shards() {
         cluster.ids().len()
     };
     assert_eq!([6, 12].map(|nodes| settled_from(nodes, init(format::V4))), [4, 16]);
-    for format in [format::V3, format::V4] {
-        let usual = wire::InitCatalog { shards: 8, start_small: false, ..init(format) };
-        assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, usual.clone())), [8, 8, 12, 24]);
-    }
+    let usual = wire::InitCatalog { shards: 8, start_small: false, ..init(format::V4) };
+    assert_eq!([3, 4, 6, 12].map(|nodes| settled_from(nodes, usual.clone())), [8, 8, 12, 24]);
 }
 
 #[test]

@@ -30,7 +30,7 @@ async fn lasting(cluster: &Cluster, observed: &mut Observed) -> Condition {
 
 /// Shard 0 is being split, as operation 1.
 fn splitting() -> (Cluster, Observed) {
-    let mut cluster = spread(3, 6, format::V7);
+    let mut cluster = spread(3, 6);
     let observed = reporting(&cluster, |shard| if shard == 0 { LARGE } else { 0 });
     assert_eq!(start_all(&mut cluster, &observed, 2), [0]);
     (cluster, observed)
@@ -73,7 +73,7 @@ async fn a_copy_that_loses_ground_is_a_condition() {
 
 #[tokio::test(start_paused = true)]
 async fn splits_that_cannot_start_are_one_condition_and_a_failure_is_one_at_once() {
-    let cluster = spread(3, 6, format::V7);
+    let cluster = spread(3, 6);
     let mut observed = reporting(&cluster, |_| LARGE);
     observed.lose(NodeId(3));
     let found = lasting(&cluster, &mut observed).await;
@@ -90,7 +90,7 @@ async fn splits_that_cannot_start_are_one_condition_and_a_failure_is_one_at_once
 
 #[tokio::test(start_paused = true)]
 async fn an_operation_of_any_kind_is_a_condition_once_it_has_waited_without_progress() {
-    let catalog = spread(3, 6, format::V7).0;
+    let catalog = spread(3, 6).0;
     for kind in ["rebalance", "drain", "repair", "index", "merge", "replicas", "engine", "purge", "time"] {
         let mut observed = observing(wire::NodeReport::default());
         let waits = Some("node 3 is silent".to_owned());
@@ -121,7 +121,7 @@ async fn a_purge_may_wait_until_a_replaced_shard_is_deleted() {
 
 #[tokio::test(start_paused = true)]
 async fn moves_that_wait_for_their_turn_are_no_condition() {
-    let (catalog, mut observed) = (spread(3, 6, format::V7).0, observing(wire::NodeReport::default()));
+    let (catalog, mut observed) = (spread(3, 6).0, observing(wire::NodeReport::default()));
     let operation = |id: &str, kind: &str, waits: Option<&str>| OperationStatus {
         id: id.to_owned(),
         kind: kind.to_owned(),
