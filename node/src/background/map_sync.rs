@@ -121,7 +121,7 @@ fn other_members(node: &Node) -> Vec<NodeId> {
 }
 
 /// Returns once another node may be a better source than `address`. Switching is costly, because a new stream sends its
-/// first change as a whole map, and release 0.6 even starts with one.
+/// first change as a whole map.
 async fn time_to_leave(node: &Node, address: &str) {
     loop {
         tokio::time::sleep(FOLLOW_MAX).await;

@@ -93,12 +93,8 @@ async fn ask_all(node: &Node, clients: Vec<TrafficClient<FencedChannel>>, patien
 
 async fn ask(mut client: TrafficClient<FencedChannel>) -> Option<Answer> {
     let asked = boot();
-    let (wall_ms, confirmed_ms) = match client.diagnose(wire::DiagnoseRequest {}).await {
-        Ok(reply) => (u64::try_from(reply.get_ref().clock_ms).ok()?, reply.get_ref().confirmed_time_ms),
-        // Release 0.1 cannot tell its clock, so it votes for no change.
-        Err(status) if status.code() == tonic::Code::Unimplemented => (clock::now_ms(), None),
-        Err(_) => return None,
-    };
+    let reply = client.diagnose(wire::DiagnoseRequest {}).await.ok()?.into_inner();
+    let (wall_ms, confirmed_ms) = (u64::try_from(reply.clock_ms).ok()?, reply.confirmed_time_ms);
     let (wall, confirmed) = (Duration::from_millis(wall_ms), confirmed_ms.map(Duration::from_millis));
     Some(Answer { asked, answered: boot(), wall, confirmed })
 }

@@ -6,7 +6,6 @@ use std::time::Duration;
 use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
 use borough_proto::format::Feature;
-use borough_proto::unconfirmed::{ask_leaders, collection, still_closing};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
@@ -101,10 +100,6 @@ pub async fn propose(
     command: wire::CatalogCommand,
     deadline: Instant,
 ) -> Result<wire::CatalogReply, MetaError> {
-    // An old meta leader could not explain why it refuses.
-    if let Some(refusal) = format::refusal(node.map.get().wire(), &command) {
-        return Ok(refusal);
-    }
     ask(node, deadline, |target| {
         let command = command.clone();
         async move {
@@ -170,8 +165,9 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
     {
         return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
     }
-    if meta.is_leader()
-        && let Some(refusal) = Box::pin(refuse_reuse(node, command)).await
+    // Callers repeat a command that comes too early, so it is kept out of the log.
+    if let Some(change) = command.change.as_ref().filter(|_| meta.is_leader())
+        && let Some(refusal) = unconfirmed::refusal(node.map.get().wire(), change)
     {
         return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
     }
@@ -182,23 +178,6 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
         }
         Err(ProposeError::NotLeader { leader }) => elsewhere(leader),
     }
-}
-
-/// Callers repeat a command that comes too early, so it is kept out of the log. Below data format 4 the catalog would
-/// accept it, and a name that this node saw deleted is reused once every shard's leader knows of the deletion.
-async fn refuse_reuse(node: &Node, command: &wire::CatalogCommand) -> Option<wire::CatalogReply> {
-    let (map, change) = (node.map.get(), command.change.as_ref()?);
-    if map.has(Feature::ConfirmedChanges) {
-        return unconfirmed::refusal(map.wire(), change);
-    }
-    let Change::PutCollection(put) = change else { return None };
-    let name = &put.collection.as_ref()?.name;
-    if map.collection(name).is_some() || !node.control.catalog.saw_deletion_of(name) {
-        return None;
-    }
-    let deadline = Instant::now() + node.peers.round_trips.extend(CALL_MAX / 2, 2);
-    ask_leaders(node.forwarder(), &map, deadline).await.err()?;
-    Some(unconfirmed::too_early(still_closing(&collection(name))))
 }
 
 /// The format rises only while every node is up with a version that supports it: a node that is down may be in the

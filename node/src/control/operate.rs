@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::NodeId;
-use borough_proto::format::Feature;
 use borough_proto::http_api::OperationList;
 use borough_proto::wire::{self, OperationKind};
 use serde::Serialize;
@@ -269,14 +268,6 @@ fn drain(
     if info.is_some_and(|info| info.state() == wire::NodeState::Removed) {
         return Err(format!("node {id} was removed from the cluster"));
     }
-    let can_shrink = map.has(Feature::ForcedRemoval);
-    if force && !can_shrink {
-        return Err(
-            "a forced removal needs data format 5; run `borough cluster upgrade` first, or lower the \
-             number of copies with `borough cluster set-replicas`"
-                .to_owned(),
-        );
-    }
     let started = |shrinks: bool| {
         let (kind, stamp_ms) = (OperationKind::Drain.into(), now_ms());
         let start = wire::StartOperation { kind, node: id, remove, shrinks, stamp_ms, ..Default::default() };
@@ -288,7 +279,7 @@ fn drain(
     // A cluster of `borough serve` that lacks nodes anyway can undo its growth. Scripts for others may rely on the refusal.
     let has_invited = catalog.incarnations.keys().any(|known| invitation_of(known).is_some());
     let nodes = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed).count();
-    let is_growing = can_shrink && has_invited && (2..map.replication_factor as usize).contains(&nodes);
+    let is_growing = has_invited && (2..map.replication_factor as usize).contains(&nodes);
     let (start, leaving) = started(force || (remove && is_growing));
     if info.is_some_and(|info| info.state() != wire::NodeState::Draining)
         && let Some(why) = plan::cannot_drain(&leaving, observed, NodeId(id))

@@ -9,7 +9,7 @@ use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
 use crate::clock::now_ms;
 use crate::node::Node;
-use crate::raft::{CATCHING_UP, Group, Wait, proposal};
+use crate::raft::{Group, Wait, proposal};
 
 /// How long the replicas that would remain get to acknowledge an entry.
 const PROBE_MAX: Duration = Duration::from_secs(2);
@@ -94,9 +94,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
 
 /// What a reply that is not `done` waits for.
 pub(super) fn wait_of(reply: wire::ReconfigureReply) -> Wait {
-    // Nodes before release 0.4 say it only in words.
-    let catching_up = reply.catching_up.unwrap_or_else(|| reply.waits.starts_with(CATCHING_UP));
-    Wait { reason: reply.waits, catching_up }
+    Wait { catching_up: reply.catching_up(), reason: reply.waits }
 }
 
 /// A witness changes the members only as the last voter, because nobody else can bring an intact replica back.
@@ -135,19 +133,6 @@ mod tests {
     use crate::raft::CAUGHT_UP_LAG_MAX;
     use crate::shard::tests::Alone;
     use crate::state::tests::put;
-
-    #[test]
-    fn the_words_of_a_reply_count_only_if_it_is_from_an_older_node() {
-        for (waits, catching_up, expected) in [
-            ("reworded", Some(true), true),
-            ("catching up: replica r9", Some(false), false),
-            ("catching up: replica r9", None, true),
-            ("this replica does not lead", None, false),
-        ] {
-            let reply = wire::ReconfigureReply { waits: waits.to_owned(), catching_up, ..Default::default() };
-            assert_eq!(wait_of(reply).catching_up, expected, "{waits}, {catching_up:?}");
-        }
-    }
 
     fn replica(id: u64, role: wire::ReplicaRole) -> wire::ReplicaInfo {
         wire::ReplicaInfo { id, node: id, role: role.into() }

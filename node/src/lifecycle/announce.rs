@@ -116,7 +116,7 @@ impl Reporter {
         }
     }
 
-    /// Failures are ignored: peers may be down, starting too, or of an older release.
+    /// Failures are ignored: peers may be down, or starting too.
     async fn send(&mut self, mut progress: StartProgress) {
         progress.node = self.report.node;
         self.report.progress = serde_json::to_string(&progress).unwrap_or_default();

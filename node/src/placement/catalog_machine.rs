@@ -1,6 +1,5 @@
 //! The catalog as a Raft state machine: one small record in the meta group's space.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use borough_proto::{ClusterMap, wire};
@@ -16,8 +15,6 @@ use crate::store::snapshot::VersionedSpace;
 use crate::store::{Batch, Space, StoreError};
 
 const CATALOG_KEY: &[u8] = b"catalog";
-/// Names of deleted collections that are remembered (I8).
-const DELETED_MAX: usize = 1024;
 
 /// Applies catalog commands and publishes each new cluster map to the node.
 pub struct CatalogMachine {
@@ -26,19 +23,11 @@ pub struct CatalogMachine {
     draft: Mutex<Option<wire::Catalog>>,
     history: Mutex<History>,
     map: MapCell,
-    /// The latest deletions that this process has applied. Below data format 4 the catalog keeps none.
-    deleted: Mutex<VecDeque<String>>,
 }
 
 impl CatalogMachine {
     pub fn new(map: MapCell) -> Arc<Self> {
-        Arc::new(Self {
-            catalog: Mutex::default(),
-            draft: Mutex::default(),
-            history: Mutex::default(),
-            map,
-            deleted: Mutex::default(),
-        })
+        Arc::new(Self { catalog: Mutex::default(), draft: Mutex::default(), history: Mutex::default(), map })
     }
 
     /// The map as applied here; empty before the cluster is initialised.
@@ -68,25 +57,6 @@ impl CatalogMachine {
     /// The changes of definitions that a backup chain has yet to store.
     pub(crate) fn held_definitions(&self, chain: &str) -> Option<Held> {
         self.history.lock().held(chain)
-    }
-
-    /// Whether a collection of this name was deleted, as far as this process remembers.
-    pub(crate) fn saw_deletion_of(&self, name: &str) -> bool {
-        self.deleted.lock().iter().any(|deleted| deleted == name)
-    }
-
-    fn apply_command(&self, next: &mut wire::Catalog, command: wire::CatalogCommand) -> wire::CatalogReply {
-        let name = match &command.change {
-            Some(wire::catalog_command::Change::DeleteCollection(delete)) => Some(delete.name.clone()),
-            _ => None,
-        };
-        let reply = catalog::apply(next, command);
-        if let Some(name) = name.filter(|_| reply.changed) {
-            let mut deleted = self.deleted.lock();
-            deleted.push_front(name);
-            deleted.truncate(DELETED_MAX);
-        }
-        reply
     }
 
     fn publish(&self) {
@@ -130,7 +100,7 @@ impl Machine for CatalogMachine {
             .iter()
             .map(|(index, bytes)| match wire::CatalogCommand::decode(bytes.clone()) {
                 Ok(command) => {
-                    let reply = self.apply_command(&mut next, command);
+                    let reply = catalog::apply(&mut next, command);
                     self.history.lock().follow(&next, bytes);
                     Reply::Catalog(reply)
                 }

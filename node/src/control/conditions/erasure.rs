@@ -1,7 +1,6 @@
 //! Purges that do not keep up with `purge-period`.
 
 use borough_proto::conditions::{Condition, Kind, text};
-use borough_proto::format::Feature;
 
 use super::Facts;
 use crate::placement::purge::erased_through_ms;
@@ -13,10 +12,6 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let period = facts.config.purge_period;
     if period.is_zero() {
         return Vec::new();
-    }
-    if !facts.map.has(Feature::Purge) {
-        let message = "purge-period has no effect below data format 4, so deleted data stays in files";
-        return vec![Kind::ERASURE_OVERDUE.warning("cluster", message, "run `borough cluster upgrade`")];
     }
     let purges = facts.catalog.operations.iter().filter(|operation| operation.purge.is_some());
     let first_ms = purges.map(|operation| operation.started_ms).min();

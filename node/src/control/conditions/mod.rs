@@ -8,7 +8,6 @@ use std::cmp::Reverse;
 
 use borough_proto::conditions::{self, Condition};
 use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::format::Feature;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus, StandbyInfo, format_time};
 use borough_proto::{NodeId, ShardId, wire};
 
@@ -101,7 +100,6 @@ impl Facts<'_> {
     /// The cluster's engine. One from an older release has not recorded it, so its replicas tell.
     fn engine(&self) -> Option<wire::StorageEngine> {
         match self.map.engine() {
-            _ if !self.map.has(Feature::ClusterEngine) => None,
             wire::StorageEngine::Unspecified => conversion::engine_in_use(self.map, self.observed),
             engine => Some(engine),
         }

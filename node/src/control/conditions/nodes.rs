@@ -11,7 +11,6 @@ use crate::placement::observe::size_of_replica;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let of_report = |report: &wire::NodeReport| {
-        // An older node reports only whether its disk is full.
         let mut node: NodeDiagnostics = serde_json::from_str(&report.diagnostics).unwrap_or_default();
         (node.id, node.disk_full) = (report.node, report.disk_full);
         let data = report.replicas.iter().filter(|replica| !replica.meta);

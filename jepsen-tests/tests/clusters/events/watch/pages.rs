@@ -1,7 +1,7 @@
 //! The collection option, and the feed as pages.
 
 use anyhow::{Result, ensure};
-use borough_client::{ProblemType};
+use borough_client::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
