@@ -26,7 +26,7 @@
 //! A cut's file is written last, once its data files are durable. Readers ignore data files that no cut
 //! lists, and the next worker deletes them.
 //!
-//! A JSON file is `{"format":2,"sha256":"...","content":{...}}` and a newline. The checksum covers the bytes
+//! A JSON file is `{"format":4,"sha256":"...","content":{...}}` and a newline. The checksum covers the bytes
 //! of `content`, preceded from format 3 on by the digits of the format.
 //!
 //! A data file is a gzip stream of `CopyRecord` messages (`proto/proto/borough/v1/install.proto`), each
@@ -39,9 +39,9 @@
 //!
 //! # Versions
 //!
-//! Each file is written in the oldest format that can hold it, and every release reads all earlier formats.
-//! Release 0.2 writes format 1, and releases 0.3, 0.4, 0.6 and 0.8 added formats 2 to 5. Format 5 needs
-//! data format 8, so that backups stay usable after a rollback.
+//! Every release reads all earlier formats. Release 0.2 writes format 1, and releases 0.3, 0.4, 0.6 and 0.8 added formats
+//! 2 to 5. Files are written in format 4, so that they stay usable after a rollback. Only the cuts of a cluster at data
+//! format 8 need format 5.
 //!
 //! # Encryption
 //!
@@ -69,7 +69,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
 use borough_proto::age::is_future;
-use borough_proto::format::Feature;
 use borough_proto::http_api::format_time;
 use borough_proto::positions::{HashRange, Positions};
 use borough_proto::wire;
@@ -87,10 +86,11 @@ pub use subscription::Subscription;
 /// The newest format. Formats 2 and 3 add the definitions of data formats 3 and 4, 2 also subscriptions, and 3
 /// also encryption. Format 4 adds references, and 5 the changes of definitions.
 pub const VERSION: u32 = 5;
+/// The newest format that the previous release reads.
+pub(crate) const PREVIOUS_VERSION: u32 = 4;
 /// No file is larger, compressed or not.
 pub const FILE_BYTES_MAX: u64 = 80 << 20;
-/// Follows the cluster's id in the head of an encrypted chain. Releases up to 0.3 would answer a head in a newer format
-/// with a new, unencrypted chain, but they refuse a location with another cluster's chain, and print this.
+/// Follows the cluster's id in the heads of encrypted chains that releases up to 0.7 have started.
 const ENCRYPTED: &str = " (encrypted; upgrade borough)";
 
 /// A file that is missing or is not what was written.
@@ -153,8 +153,7 @@ pub(crate) struct Head {
 
 impl Head {
     pub fn new(cluster_id: &str, keys: Vec<String>) -> Self {
-        let cluster = format!("{cluster_id}{}", if keys.is_empty() { "" } else { ENCRYPTED });
-        Self { cluster, started_ms: crate::now_ms(), keys, ..Self::default() }
+        Self { cluster: cluster_id.to_owned(), started_ms: crate::now_ms(), keys, ..Self::default() }
     }
 
     pub fn cluster_id(&self) -> &str {
@@ -328,41 +327,18 @@ impl Cut {
         })
     }
 
-    /// The oldest data format that has its rules, its indexes and the options of its subscriptions.
+    /// The oldest data format that has its definitions.
     pub(crate) fn data_format(&self) -> u32 {
-        let subscriptions = self.subscriptions.iter().flatten().map(Subscription::data_format);
-        self.collections.iter().map(Collection::data_format).chain(subscriptions).max().unwrap_or(0)
+        self.collections.iter().map(Collection::data_format).max().unwrap_or(0)
+    }
+
+    /// The backup format that it is written in.
+    pub(crate) fn format(&self) -> u32 {
+        if self.lineage.is_some() { VERSION } else { PREVIOUS_VERSION }
     }
 
     pub fn files(&self) -> impl Iterator<Item = &DataFile> {
         self.pages.iter().chain(&self.changes)
-    }
-}
-
-/// The content of a JSON file.
-pub(crate) trait Content: Serialize {
-    /// The oldest format that can hold it. A cluster that can still be rolled back needs backups that the older
-    /// version restores.
-    fn format(&self) -> u32;
-}
-
-impl Content for Head {
-    fn format(&self) -> u32 {
-        if self.subscriptions { 2 } else { 1 }
-    }
-}
-
-impl Content for Cut {
-    fn format(&self) -> u32 {
-        match self.data_format() {
-            _ if self.lineage.is_some() => 5,
-            _ if self.collections.iter().any(|collection| !collection.references.is_empty()) => 4,
-            _ if self.is_sealed() => 3,
-            needed if Feature::Rules.is_in(needed) => 3,
-            needed if Feature::IndexOptions.is_in(needed) => 2,
-            _ if self.subscriptions.is_some() => 2,
-            _ => 1,
-        }
     }
 }
 

@@ -182,9 +182,7 @@ impl Job<'_> {
         let replaced = self.replaced().await?;
         let map = self.client.map().await?;
         // A meta leader of release 0.7 would drop the options that it does not know.
-        let formats = self.collections.iter().map(Collection::data_format);
-        let needed =
-            formats.chain(self.subscriptions.iter().map(Subscription::data_format)).max().unwrap_or(0);
+        let needed = self.collections.iter().map(Collection::data_format).max().unwrap_or(0);
         format::check_definitions(map.wire(), needed).map_err(anyhow::Error::msg)?;
         let begin = wire::BeginRestore {
             collections: self.collections.iter().map(Collection::info).collect(),

@@ -414,10 +414,9 @@ fn a_cut_keeps_the_folding_of_an_index_and_names_only_the_new_one() {
 }
 
 #[test]
-fn a_cut_keeps_references_apart_from_indexes_and_needs_format_4() {
+fn a_cut_keeps_references_apart_from_indexes() {
     use borough_proto::http_api::{OnDelete, ReferenceDefinition};
 
-    use crate::format::Content as _;
     let source = wire::CollectionInfo { id: 1, name: "comments".into(), ..Default::default() };
     let target = wire::CollectionInfo { id: 2, name: "tickets".into(), sort_key: true, ..Default::default() };
     let definition = ReferenceDefinition::new("ticket", "tickets").on_delete(OnDelete::Unset);
@@ -427,31 +426,28 @@ fn a_cut_keeps_references_apart_from_indexes_and_needs_format_4() {
     let read: Collection = serde_json::from_str(&json).unwrap();
     assert_eq!(Vec::from_iter(read.definitions()), map.indexes);
     assert_eq!((read.indexes.len(), &read.references[0].definition, read.data_format()), (0, &definition, 6));
-    assert_eq!(Cut { collections: vec![read], ..Cut::default() }.format(), 4);
 }
 
 #[test]
-fn only_cuts_with_definitions_of_data_format_4_need_format_3() {
-    use crate::format::Content as _;
+fn a_cut_keeps_rules_and_the_conditions_of_indexes() {
     let rules =
         wire::Rules { names: vec!["r".into()], conditions: vec!["a = 1".into()], defined_in: Vec::new() };
-    for (rules, condition, format) in [(None, "", 1), (Some(rules), "", 3), (None, "a = 1", 3)] {
+    for (rules, condition) in [(None, ""), (Some(rules), ""), (None, "a = 1")] {
         let info = wire::CollectionInfo { rules, ..Default::default() };
         let indexes = vec![wire::IndexInfo { condition: condition.into(), ..Default::default() }];
         let collection = Collection::new(&info, &wire::ClusterMap { indexes, ..Default::default() });
         assert_eq!(collection.info(), info);
         assert_eq!(collection.indexes[0].info(0).condition, condition);
-        assert_eq!(Cut { collections: vec![collection], ..Cut::default() }.format(), format);
     }
 }
 
 #[tokio::test]
-async fn only_files_with_subscriptions_need_format_2() {
+async fn files_are_written_in_the_format_of_the_previous_release() {
     let storage = &Backup::new().storage;
     let info =
         wire::SubscriptionInfo { id: 7, name: "mailer".into(), retry_delay_ms: 5, ..Default::default() };
     let subscription = Subscription::new(&info, &wire::ClusterMap::default(), 3);
-    for (format, subscriptions) in [(1, None), (2, Some(vec![subscription]))] {
+    for subscriptions in [None, Some(vec![subscription])] {
         let head = Head { subscriptions: subscriptions.is_some(), ..Head::default() };
         let cut = Cut { subscriptions, ..Cut::default() };
         storage.write_json("head", &head).await.unwrap();
@@ -459,8 +455,8 @@ async fn only_files_with_subscriptions_need_format_2() {
         assert_eq!(storage.read_json::<Cut>("cut").await.unwrap(), cut);
         for file in ["head", "cut"] {
             let json: serde_json::Value = serde_json::from_slice(&storage.read(file).await.unwrap()).unwrap();
-            assert_eq!(json["format"], format);
-            assert_eq!(json["content"].get("subscriptions").is_some(), format == 2);
+            assert_eq!(json["format"], 4);
+            assert_eq!(json["content"].get("subscriptions").is_some(), head.subscriptions);
         }
     }
 }

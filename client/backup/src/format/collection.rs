@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format::Feature;
 use borough_proto::http_api::{self, IndexDefinition};
 use borough_proto::wire;
 use serde::{Deserialize, Serialize};
@@ -90,13 +89,12 @@ impl Collection {
         self.indexes.iter().map(|index| index.info(self.id)).chain(references)
     }
 
-    /// The oldest data format that has its rules, indexes and references.
+    /// The newest data format that its indexes and references need, or that one of its definitions has recorded.
     pub(crate) fn data_format(&self) -> u32 {
-        let least = if self.rules.is_empty() { Feature::Backups } else { Feature::Rules };
         let defined =
             self.indexes.iter().filter_map(|index| index.defined_in).chain(self.rules_defined_in.clone());
         let formats = self.definitions().map(|info| info.format());
-        formats.chain(defined).fold(least.format(), u32::max)
+        formats.chain(defined).max().unwrap_or(0)
     }
 
     pub(crate) fn new(info: &wire::CollectionInfo, map: &wire::ClusterMap) -> Self {

@@ -2,7 +2,6 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use borough_proto::format::Feature;
 use borough_proto::wire;
 use prost::Message as _;
 use serde::de::Error as _;
@@ -33,11 +32,6 @@ impl Subscription {
             missing,
             definition: info.clone(),
         }
-    }
-
-    /// The data format that its options need, or 0 if every backup of subscriptions can have them.
-    pub(crate) fn data_format(&self) -> u32 {
-        if self.definition.keep_when_idle() { Feature::KeptWhenIdle.format() } else { 0 }
     }
 
     pub(crate) fn restored(&self) -> wire::RestoredSubscription {

@@ -8,7 +8,7 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::Storage;
-use crate::format::{Content, Damage};
+use crate::format::Damage;
 use crate::retention::is_valid_mark;
 
 const FOLDER: &str = "standbys";
@@ -17,12 +17,6 @@ const FOLDER: &str = "standbys";
 pub(super) struct Mark {
     /// The standby needs the chain of this cut, and the later ones.
     pub cut: u64,
-}
-
-impl Content for Mark {
-    fn format(&self) -> u32 {
-        1
-    }
 }
 
 pub(super) fn file(standby_cluster: &str) -> String {

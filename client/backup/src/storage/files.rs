@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use borough_proto::wire::CopyRecord;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::spawn_blocking;
 
@@ -11,7 +12,7 @@ use super::Storage;
 use crate::CutSummary;
 use crate::chain::cut_file;
 use crate::format::data::Builder;
-use crate::format::{Content, Cut, DataFile, Head, decode_json, encode_json_as, sha256};
+use crate::format::{Cut, DataFile, Head, PREVIOUS_VERSION, decode_json, encode_json_as, sha256};
 use crate::keys::SUFFIX;
 
 impl Storage {
@@ -19,20 +20,22 @@ impl Storage {
         Ok(decode_json(name, &self.read(name).await?)?)
     }
 
-    pub(crate) async fn write_json(&self, name: &str, content: &impl Content) -> Result<()> {
-        self.write(name, encode_json_as(content.format(), content)?).await
+    pub(crate) async fn write_json(&self, name: &str, content: &impl Serialize) -> Result<()> {
+        self.write(name, encode_json_as(PREVIOUS_VERSION, content)?).await
     }
 
     /// Writes a cut of the chain with this `head`.
     pub(crate) async fn write_cut(&self, cut: &Cut, head: &Head) -> Result<CutSummary> {
         let file = cut_file(&cut.chain, cut.number);
         if self.keys.is_empty() {
-            return self.write_json(&file, &cut.stored()).await.map(|()| cut.into());
+            return self
+                .write(&file, encode_json_as(cut.format(), &cut.stored())?)
+                .await
+                .map(|()| cut.into());
         }
         let (plain, keys) = (Cut { bridge: head.bridge_checksum(), ..cut.stored() }, Arc::clone(&self.keys));
         let sealed = spawn_blocking(move || plain.seal(&keys)).await??;
-        // Sealing has hidden the definitions, which may need a newer reader.
-        let bytes = encode_json_as(sealed.format().max(cut.format()), &sealed)?;
+        let bytes = encode_json_as(cut.format(), &sealed)?;
         let pin = Some(sha256(&bytes));
         self.write(&file, bytes).await?;
         Ok(CutSummary { keys: sealed.keys, pin, ..CutSummary::from(cut) })

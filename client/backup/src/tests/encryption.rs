@@ -164,10 +164,10 @@ async fn a_recovery_encrypts_its_report_and_releases_see_another_cluster() {
 
     let head = storage.read(&head_file(&cut.chain)).await.unwrap();
     let head: serde_json::Value = serde_json::from_slice(&head).unwrap();
-    assert_eq!(head["format"], 1);
-    assert_eq!(head["content"]["cluster"], "cluster (encrypted; upgrade borough)");
+    assert_eq!(head["format"], 4);
+    assert_eq!(head["content"]["cluster"], "cluster");
     let file = storage.read(&format!("{}/cuts/000001.json", cut.chain)).await.unwrap();
-    assert!(file.starts_with(br#"{"format":3,"#));
+    assert!(file.starts_with(br#"{"format":4,"#));
 }
 
 #[tokio::test]

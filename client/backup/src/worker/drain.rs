@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Worker;
 use crate::Chain;
-use crate::format::{Content, Cut, Damage, DataFile, Head};
+use crate::format::{Cut, Damage, DataFile, Head};
 use crate::keys::Keys;
 
 /// The pause between two rounds is the time since draining began, divided by this. Each round leaves a file, so a long
@@ -41,12 +41,6 @@ impl Drained {
 
     fn expected_mac(&self, keys: &Keys, file: &str, head: &Head) -> Option<String> {
         keys.mac(serde_json::json!([file, head.start, self.positions, self.files]).to_string().as_bytes())
-    }
-}
-
-impl Content for Drained {
-    fn format(&self) -> u32 {
-        1
     }
 }
 

@@ -15,7 +15,7 @@ use super::Worker;
 use super::pipeline::{Filled, Resume};
 use crate::chain::head_file;
 use crate::format::data::Builder;
-use crate::format::{Content, Damage, DataFile, Head};
+use crate::format::{Damage, DataFile, Head};
 use crate::keys::Keys;
 use crate::{Chain, Event, Phase};
 
@@ -82,12 +82,6 @@ impl Progress {
 
     fn is_authentic(&self, keys: &Keys, file: &str, head: &Head) -> bool {
         self.mac == self.expected_mac(keys, file, head)
-    }
-}
-
-impl Content for Progress {
-    fn format(&self) -> u32 {
-        1
     }
 }
 

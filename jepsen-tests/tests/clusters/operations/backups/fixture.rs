@@ -76,7 +76,6 @@ async fn write_one(name: &str) -> Result<()> {
     }
     shell.ok("backup run --to @").await?;
     change(http, shell).await?;
-    // A cut has the newest format only if it needs it.
     shell.ok("collection rules notes --set written=text!=null").await?;
     shell.ok("index create drafts open --field title --where closed=null --wait").await?;
     http.create_collection("threads", &json!({"sortKey": true})).await?;
