@@ -301,7 +301,6 @@ class Steps:
         cluster = self.cluster
         node = cluster.add_node()
         cluster.wait("the new node is ready", lambda: node.answers("readyz"))
-        # The meta leader of release 0.3 plans without waiting for a new node's first report.
         preview = "/admin/v1/rebalances?validateOnly=true"
         cluster.wait("there are shards to move", lambda: cluster.request("POST", preview)["moves"])
         started = time.monotonic()

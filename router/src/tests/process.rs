@@ -32,7 +32,7 @@ async fn health_follows_the_cluster_and_the_drain() {
 }
 
 #[tokio::test]
-async fn a_format_too_old_to_serve_leaves_only_the_status() {
+async fn an_old_format_serves_only_the_status_and_the_previous_one_no_new_feature() {
     let world = World::new().await;
     for (format, status) in [(borough_proto::format::OLDEST - 1, 503), (borough_proto::format::OLDEST, 200)] {
         world.node.map.send_modify(|map| (map.epoch, map.format) = (map.epoch + 1, format));
@@ -50,6 +50,9 @@ async fn a_format_too_old_to_serve_leaves_only_the_status() {
             assert_eq!(world.get(&format!("/admin/v1/{path}")).await.status, 200, "{path}");
         }
     }
+    let index = r#"{"fields":[{"field":"name","ignoreCase":true}],"folding":"unicode"}"#;
+    let refused = world.put("/admin/v1/collections/users/indexes/byName", index).await;
+    assert!(refused.status == 409 && refused.body.contains("borough cluster upgrade"), "{refused:?}");
 }
 
 #[tokio::test]

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
-use crate::format::Feature;
 use crate::id::{CollectionId, NodeId, ShardId};
 use crate::key::hash_id;
 use crate::wire;
@@ -198,14 +197,11 @@ impl ClusterMap {
         self.revised.iter().filter_map(|&id| self.index(id))
     }
 
-    /// The map for a process that knows data formats up to `format`. Before format 4, it would drop what is new in an
-    /// index and plan wrong queries, so its map lacks such indexes.
+    /// The map for a process that knows data formats up to `format`. It would drop what is new in an index and plan wrong
+    /// queries, so its map lacks such indexes.
     #[doc(hidden)]
     pub fn readable_in(self: Arc<Self>, format: u32) -> Arc<Self> {
-        let known = format.max(Feature::IndexOptions.format());
-        let is_readable = |index: &wire::IndexInfo| {
-            index.format() <= known && (!index.is_hidden() || Feature::NormalizedWords.is_in(known))
-        };
+        let is_readable = |index: &wire::IndexInfo| index.format() <= format;
         if self.wire.indexes.iter().all(is_readable) {
             return self;
         }
@@ -437,19 +433,15 @@ mod tests {
 
     #[test]
     fn older_watchers_get_no_index_that_they_would_misread() {
-        use crate::http_api::{IndexDefinition, IndexField};
-        let on = |field| IndexDefinition::new([field]);
-        let definitions = [
-            on(IndexField::string(".a.b").array()).global(),
-            on(IndexField::string("a")).only_where("b = 1"),
-            on(IndexField::timestamp("a")),
-            on(IndexField::string(".a[0]")),
-        ];
+        use crate::http_api::{Folding, IndexDefinition, IndexField};
+        let on = IndexDefinition::new([IndexField::string("a").ignore_case()]);
+        let definitions = [Folding::Ascii, Folding::Unicode]
+            .map(|folding| IndexDefinition { folding: Some(folding), ..on.clone() });
         let indexes =
             (2..).zip(definitions).map(|(id, index)| wire::IndexInfo { id, ..index.into() }).collect();
         let map = Arc::new(ClusterMap::try_from(wire::ClusterMap { indexes, ..Default::default() }).unwrap());
         let shown = |format| Arc::clone(&map).readable_in(format).wire().indexes.len();
-        assert_eq!([shown(0), shown(crate::format::CURRENT)], [1, 4]);
+        assert_eq!([shown(7), shown(8)], [1, 2]);
     }
 
     #[test]
