@@ -1,10 +1,8 @@
 //! `borough node` and `borough router`: settings, then the service until a signal.
 
-use std::cell::OnceCell;
 use std::path::PathBuf;
 
-use anyhow::Context as _;
-use borough_node::RunError;
+use borough_node::{Environment, RunError};
 use nix::sys::stat::{Mode, umask};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -64,11 +62,12 @@ pub async fn node(
         return Box::pin(embedded::run(config, router, advertise, source, None)).await;
     }
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
-    borough_node::exit_on_panic();
+    borough_node::exit_on_panic(None);
     open_files::check_node_limit();
     let progress = borough_node::Progress::default();
     let ready = async || systemd::node_ready(&data_dir, &progress).await;
-    let running = Box::pin(borough_node::run_with_progress(config, progress.clone(), shutdown.clone()));
+    let environment = Environment { progress: progress.clone(), ..Environment::default() };
+    let running = borough_node::run(config, environment, None, shutdown.clone());
     systemd::notifying(until_stopped(running, &progress, &shutdown), ready, &shutdown).await
 }
 
@@ -119,19 +118,20 @@ pub async fn router(
     source: Option<borough_router::SettingsSource>,
 ) -> Result<(), Failure> {
     let shutdown = shutdown::on_signal(&TaskTracker::new())?;
-    let running = OnceCell::<borough_router::Handle>::new();
-    let ready = async || running.get().context("starting")?.ready().map_err(anyhow::Error::msg);
     let scheme = if config.tls.is_on() { "https" } else { "http" };
-    let announce = |addr, handle| {
-        running.get_or_init(|| handle);
-        // Whoever started a router with nobody at its stdout does not want to know.
-        let _unread = print(&format!("listening: {scheme}://{addr}\n"));
-    };
-    let router = Box::pin(borough_router::run_with_handle(config, source, shutdown.clone(), announce));
-    systemd::notifying(router, ready, &shutdown).await.map_err(|error| match error {
+    let (addr, handle, serving) =
+        borough_router::start(config, None, source, shutdown.clone()).map_err(router_failure)?;
+    // Whoever started a router with nobody at its stdout does not want to know.
+    let _unread = print(&format!("listening: {scheme}://{addr}\n"));
+    let ready = async || handle.ready().map_err(anyhow::Error::msg);
+    systemd::notifying(serving, ready, &shutdown).await.map_err(router_failure)
+}
+
+fn router_failure(error: borough_router::RunError) -> Failure {
+    match error {
         borough_router::RunError::Security(reason) => Failure::Security(reason),
         error => Failure::Failed(error.into()),
-    })
+    }
 }
 
 fn follow(parent: Option<u32>) -> Result<(), Failure> {

@@ -13,6 +13,7 @@ use futures::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
+use crate::opening::Progress;
 use crate::store::Engine;
 use crate::wal::{Driver, OnFatal};
 
@@ -34,6 +35,8 @@ pub struct Environment {
     /// Told of the engine as the node has it, with its buffer, for who looks at what a running node holds.
     pub on_engine: Option<OnEngine>,
     pub log: Driver,
+    /// Follows the start.
+    pub progress: Progress,
     /// What happens when the log can no longer keep what it is given. `None`: the process aborts.
     pub on_fatal: Option<OnFatal>,
 }

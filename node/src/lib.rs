@@ -48,9 +48,7 @@ pub use borough_storage::{disk, identity, store, wal};
 pub use certificates::{Renewable, stored_certificates};
 pub use config::Config;
 pub use environment::Environment;
-#[doc(hidden)]
-pub use lifecycle::{InProcess, exit_on_panic_outside, run_beside, run_in_beside, run_with_progress};
-pub use lifecycle::{RunError, exit_on_panic, run, run_in};
+pub use lifecycle::{InProcess, RunError, exit_on_panic, run};
 #[doc(hidden)]
 pub use opening::Progress;
 

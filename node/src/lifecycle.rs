@@ -38,8 +38,6 @@ pub(crate) use open::open_stored;
 use server::{Serving, grpc, listen};
 use shutdown::{DRAIN_MAX, hand_over, stop};
 pub use supervise::exit_on_panic;
-#[doc(hidden)]
-pub use supervise::exit_on_panic_outside;
 
 /// Time limit for the shutdown after a failure.
 const STOP_AFTER_FAILURE_MAX: Duration = Duration::from_secs(20);
@@ -63,89 +61,35 @@ pub enum RunError {
     Failed(String),
 }
 
-/// Runs a node until `shutdown` is cancelled, then leaves gracefully.
+/// Runs a node until `shutdown` is cancelled, then leaves gracefully. A router in this process calls it through `local`.
+///
+/// The node notices `shutdown` only once its data directory is open. Until then the process may simply exit, which loses
+/// nothing.
+///
+/// The future is boxed because a release build compiles an `async fn` again in each crate that awaits it, with all that
+/// it awaits or spawns. Here that is the whole node.
 ///
 /// # Errors
 /// [`RunError`]; the data directory is then as a crash would leave it, which the next start recovers.
-pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunError> {
-    run_with_progress(config, Progress::default(), shutdown).await
-}
-
-/// [`run`], with `progress` following its start. The node notices `shutdown` only once its data directory is open.
-/// Until then the process may simply exit, which loses nothing.
-///
-/// # Errors
-/// As [`run`].
-#[doc(hidden)]
-pub async fn run_with_progress(
-    config: Config,
-    progress: Progress,
-    shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    server::install_metrics();
-    run_boxed(config, Environment::default(), &progress, None, shutdown).await
-}
-
-/// [`run_with_progress`], beside a router that calls the node through `local`.
-///
-/// # Errors
-/// As [`run`].
-#[doc(hidden)]
-pub async fn run_beside(
-    config: Config,
-    local: &InProcess,
-    shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    server::install_metrics();
-    run_boxed(config, Environment::default(), &local.progress, Some(local), shutdown).await
-}
-
-/// [`run`], on a machine that may be simulated.
-///
-/// # Errors
-/// As [`run`].
-pub async fn run_in(
-    config: Config,
-    environment: Environment,
-    shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    run_in_beside(config, environment, None, shutdown).await
-}
-
-/// [`run_in`], beside a caller that may reach the node through `local`.
-///
-/// # Errors
-/// As [`run`].
-#[doc(hidden)]
-pub async fn run_in_beside(
+pub fn run(
     config: Config,
     environment: Environment,
     local: Option<&InProcess>,
     shutdown: CancellationToken,
-) -> Result<(), RunError> {
-    run_boxed(config, environment, &Progress::default(), local, shutdown).await
-}
-
-/// A release build compiles an `async fn` again in each crate that awaits it, with all that it awaits or spawns.
-/// Here that is the whole node, which this trait object keeps in one crate.
-fn run_boxed<'a>(
-    config: Config,
-    environment: Environment,
-    progress: &'a Progress,
-    local: Option<&'a InProcess>,
-    shutdown: CancellationToken,
-) -> BoxFuture<'a, Result<(), RunError>> {
-    Box::pin(run_node(config, environment, progress, local, shutdown))
+) -> BoxFuture<'_, Result<(), RunError>> {
+    Box::pin(run_node(config, environment, local, shutdown))
 }
 
 async fn run_node(
     config: Config,
     mut environment: Environment,
-    progress: &Progress,
     local: Option<&InProcess>,
     shutdown: CancellationToken,
 ) -> Result<(), RunError> {
-    let started = Instant::now();
+    let (started, progress) = (Instant::now(), &environment.progress.clone());
+    if environment.incoming.is_none() {
+        server::install_metrics();
+    }
     let dir = DataDir::open(&config.data_dir)?;
     crash::watch(dir.path());
     reorder::watch(dir.path());
@@ -155,10 +99,8 @@ async fn run_node(
     let is_member = incoming.is_none() && checked.identity.is_some();
     let admin = is_member.then(|| AdminPort::open(&config, progress)).transpose()?;
     let _announcing = announce::start(&config, &dir, &checked, progress.clone(), incoming.is_none());
-    let node = open::recover(config, dir, environment, checked, progress).await?;
-    if let Some(budget) = local.and_then(|local| local.router_memory.get()) {
-        node.admission.router_memory.get_or_init(|| Arc::clone(budget));
-    }
+    let router_memory = local.and_then(|local| local.router_memory.get().cloned());
+    let node = open::recover(config, dir, environment, checked, router_memory).await?;
     let result = match open_replicas(&node, incoming, admin, progress).await {
         Ok(server) => {
             crate::control::clocks::start(&node).await;

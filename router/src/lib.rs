@@ -26,6 +26,4 @@ pub use config::{
     TlsConfig, TokenConfig,
 };
 pub use server::reload::SettingsSource;
-#[doc(hidden)]
-pub use server::serve::run_embedded;
-pub use server::serve::{Handle, RunError, run, run_with, run_with_handle};
+pub use server::serve::{Handle, RunError, Serving, start};

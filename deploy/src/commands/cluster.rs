@@ -305,7 +305,12 @@ mod tests {
                 join: join.to_vec(),
                 ..Default::default()
             };
-            let node = tasks.spawn(borough_node::run(config, stop.clone()));
+            let node = tasks.spawn(borough_node::run(
+                config,
+                borough_node::Environment::default(),
+                None,
+                stop.clone(),
+            ));
             let addr = loop {
                 match read_runtime(dir.path()) {
                     Some(runtime) => break runtime.addr,

@@ -10,12 +10,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 
 use anyhow::{Context as _, anyhow};
-use borough_node::{InProcess, Progress};
+use borough_node::{Environment, InProcess, Progress};
 use borough_proto::exchange::local::LocalNode as _;
 use borough_proto::http_api::EmbeddedRouter;
 use borough_router::{RunError, SettingsSource};
 use tokio::runtime::Runtime;
-use tokio::sync::oneshot;
 use tokio::task::JoinError;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -54,16 +53,17 @@ pub(super) async fn run(
     let runtime = threads.handle().clone();
     let _threads = Threads(Some(threads));
     // The router answers a request that panics with 500. Otherwise one such request could end every node.
-    borough_node::exit_on_panic_outside(Some(runtime.id()));
+    borough_node::exit_on_panic(Some(runtime.id()));
     open_files::check_node_limit();
     let progress = Progress::default();
     let local: &'static InProcess = Box::leak(Box::new(InProcess::new(progress.clone())));
     local.share_memory(&node);
-    let (tls, (bound, is_bound)) = (router.tls.clone(), oneshot::channel());
-    let on_bound = move |addr, handle| drop(bound.send((addr, handle)));
-    let routing = borough_router::run_embedded(router, local, source, shutdown.clone(), on_bound);
+    let tls = router.tls.clone();
+    let (addr, handle, routing) = {
+        let _inside = runtime.enter();
+        borough_router::start(router, Some(local), source, shutdown.clone()).map_err(router_failure)?
+    };
     let mut routing = runtime.spawn(routing);
-    let Ok((addr, handle)) = is_bound.await else { return router_ended(routing.await) };
     let mut announced = EmbeddedRouter::default();
     announced.listen = addr.to_string();
     announced.url = url(advertise, &tls, addr, &node.own_address());
@@ -75,7 +75,8 @@ pub(super) async fn run(
     }
 
     let (data_dir, node_stop) = (node.data_dir.clone(), CancellationToken::new());
-    let running = Box::pin(borough_node::run_beside(node, local, node_stop.clone()));
+    let environment = Environment { progress: progress.clone(), ..Environment::default() };
+    let running = borough_node::run(node, environment, Some(local), node_stop.clone());
     let mut running = pin!(until_stopped(running, &progress, &node_stop));
     let mut drained = pin!(async {
         if let Some(ended) = shutdown.run_until_cancelled(&mut routing).await {
@@ -150,11 +151,13 @@ fn runtime(threads: usize) -> anyhow::Result<Runtime> {
 }
 
 fn router_ended(ended: Result<Result<(), RunError>, JoinError>) -> Result<(), Failure> {
-    match ended {
-        Ok(Ok(())) => Ok(()),
-        Ok(Err(RunError::Security(reason))) => Err(Failure::Security(format!("embedded router: {reason}"))),
-        Ok(Err(error)) => Err(anyhow::Error::new(error).context("embedded router").into()),
-        Err(error) => Err(anyhow!("the embedded router failed: {error}").into()),
+    ended.map_err(|error| anyhow!("the embedded router failed: {error}"))?.map_err(router_failure)
+}
+
+fn router_failure(error: RunError) -> Failure {
+    match error {
+        RunError::Security(reason) => Failure::Security(format!("embedded router: {reason}")),
+        error => anyhow::Error::new(error).context("embedded router").into(),
     }
 }
 

@@ -13,7 +13,7 @@ use borough_node::blocking::SIMULATED_WAIT;
 use borough_node::environment::{Accepted, Environment};
 use borough_node::store::Engine;
 use borough_node::wal::Driver;
-use borough_node::{Config, run_in_beside};
+use borough_node::{Config, Progress};
 use borough_proto::exchange::channel::ByteStream;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -156,6 +156,7 @@ impl Host {
                 Box::new(move |engine| *held.lock() = Some(engine))
             }),
             log: self.writer(),
+            progress: Progress::default(),
             on_fatal: Some({
                 let (id, fatal) = (self.id, Arc::clone(&fatal));
                 Arc::new(move |why| {
@@ -170,7 +171,7 @@ impl Host {
         let stop = CancellationToken::new();
         let (local, shutdown) = (self.vouches.then(|| vouchers::register(self.id)), stop.clone());
         let done = steps.spawn(async move {
-            let running = Box::pin(run_in_beside(config, environment, local.as_deref(), shutdown));
+            let running = borough_node::run(config, environment, local.as_deref(), shutdown);
             running.await.map_err(|error| format!("{error:#}"))
         });
         self.process =

@@ -52,7 +52,7 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         let answers = probe::ask_all(&node.peers, addresses, &probe).await;
         let survey = Survey::new(identity, &node.membership.lineage, &map, &answers);
         if survey.is_lost || map.is_lost(identity.node) {
-            node.membership.given_up.cancel();
+            return Refusal::GivenUp;
         }
         let refusal = if admitted || node.is_admitted() {
             survey.refusal_once_admitted()

@@ -62,6 +62,12 @@ pub enum Refusal {
          --set join={addr}"
     )]
     SecondCluster { addr: String },
+    #[error(
+        "this node was removed from the cluster by `borough cluster revive`. Its directory may hold writes that \
+         the cluster has lost, which `borough recover` can read. To use the machine again, join with an empty \
+         directory"
+    )]
+    GivenUp,
 }
 
 /// The node's original directory can get this too, once a copy has run in its place. An empty directory alone would make
@@ -73,11 +79,6 @@ const REPLACE: &str = "If the node has another directory that the cluster accept
                        key is, and then here `borough serve --join FILE`. Finally, run `borough cluster remove ID \
                        --wait` with the old node's id. If you are restoring the whole cluster from snapshots, \
                        start it once with --take-identity instead";
-
-/// Why a lost node must not run. [`Refusal`] is released and cannot gain a variant.
-pub(crate) const GIVEN_UP: &str = "this node was removed from the cluster by `borough cluster revive`. Its directory \
-                                   may hold writes that the cluster has lost, which `borough recover` can read. To use \
-                                   the machine again, join with an empty directory";
 
 /// False only under the planted defect that the chaos harness must catch.
 pub fn is_enabled() -> bool {

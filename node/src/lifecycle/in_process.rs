@@ -46,9 +46,9 @@ const BACKLOG: usize = 4096;
 const PIPE_BYTES: usize = 256 << 10;
 const NOT_RUNNING: &str = "the node in this process is not running";
 
-/// The node's side of an embedded router. Give it to the router and to [`run_beside`](super::run_beside).
+/// The node's side of an embedded router. Give it to the router and to [`run`](super::run).
 pub struct InProcess {
-    pub(super) progress: Progress,
+    progress: Progress,
     router: OnceLock<EmbeddedRouter>,
     /// The memory budget of the whole process, and the router's part of it.
     memory_bytes: OnceLock<usize>,

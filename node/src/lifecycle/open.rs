@@ -6,6 +6,7 @@ use std::sync::OnceLock;
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::{ChannelSettings, Connect};
 use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::exchange::memory::MemoryBudget;
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use futures::{StreamExt as _, stream};
@@ -40,7 +41,7 @@ pub(crate) async fn build(
     environment: Environment,
 ) -> Result<Arc<Node>, RunError> {
     let checked = check(&config, &dir, environment.connector).await?;
-    recover(config, dir, environment, checked, &Progress::default()).await
+    recover(config, dir, environment, checked, None).await
 }
 
 /// A directory that the cluster does not object to.
@@ -83,7 +84,7 @@ pub(super) async fn check(
     let survey = preflight::check(config, dir, channel, identity.as_ref(), &lineage, &stored).await;
     let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
     if survey.is_lost {
-        return Err(dir.error(fencing::GIVEN_UP.to_owned()).into());
+        return Err(dir.error(Refusal::GivenUp.to_string()).into());
     }
     runs::store(dir, &lineage)?;
     Ok(Checked { identity, lineage, stored, channel, tls, survey })
@@ -95,8 +96,9 @@ pub(super) async fn recover(
     dir: DataDir,
     environment: Environment,
     checked: Checked,
-    progress: &Progress,
+    router_memory: Option<Arc<MemoryBudget>>,
 ) -> Result<Arc<Node>, RunError> {
+    let progress = &environment.progress;
     let Checked { identity, lineage, stored, channel, tls, survey } = checked;
     tracing::info!(
         available_memory_bytes = memory::available(),
@@ -129,7 +131,13 @@ pub(super) async fn recover(
     if let Some(opened) = environment.on_engine {
         opened(Arc::clone(&engine) as _);
     }
-    let node = assemble(config, channel, tls, Opened { dir, identity, lineage, registry, wal, engine })?;
+    let node = assemble(
+        config,
+        channel,
+        tls,
+        router_memory,
+        Opened { dir, identity, lineage, registry, wal, engine },
+    )?;
     node.map.offer(Arc::clone(&stored));
     if seeds::may_be_second_cluster(&node.config, &node.disk.dir, &stored, node.node_id()) {
         node.membership.addresses.distrust(Arc::clone(&stored));
@@ -153,6 +161,7 @@ fn assemble(
     config: Config,
     channel: ChannelSettings,
     tls: Option<Arc<Credentials>>,
+    router_memory: Option<Arc<MemoryBudget>>,
     opened: Opened,
 ) -> Result<Arc<Node>, RunError> {
     let Opened { dir, identity, lineage, registry, wal, engine } = opened;
@@ -170,7 +179,7 @@ fn assemble(
     Ok(Arc::new(Node {
         disk: Disk { dir, registry, wal, engine, reserve, full, free_bytes, trend },
         membership,
-        admission: Admission::new(&config, pacer),
+        admission: Admission::new(&config, pacer, router_memory),
         reports: Arc::default(),
         control: Control::new(&config, &map),
         cache: Arc::new(Cache::new(config.effective_cache_bytes())),

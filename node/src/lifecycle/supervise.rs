@@ -17,13 +17,8 @@ use crate::{health, readiness};
 
 /// Makes a panic in any task, Raft's included, or in a thread of the log end the process with exit code 1.
 /// Panics that a storage engine raises on damaged files are excluded: those are caught and handled.
-pub fn exit_on_panic() {
-    exit_on_panic_outside(None);
-}
-
-/// [`exit_on_panic`], except in the runtime `spared`, which runs something other than the node.
-#[doc(hidden)]
-pub fn exit_on_panic_outside(spared: Option<tokio::runtime::Id>) {
+/// So is the runtime `spared`, which runs something other than the node.
+pub fn exit_on_panic(spared: Option<tokio::runtime::Id>) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         print(panic);
@@ -97,9 +92,6 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         },
         error = super::security::watch(node) => return error,
         refusal = peer_watch::run(shared()) => refusal,
-        () = node.membership.given_up.cancelled() => {
-            return node.disk.dir.error(crate::fencing::GIVEN_UP.to_owned()).into();
-        }
         () = node.membership.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
     };
     node.disk.dir.error(refusal.to_string()).into()

@@ -1,7 +1,7 @@
 //! The part of the node that limits the requests, scans and background work that it takes on.
 
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use borough_proto::exchange::memory::{Amount, MemoryBudget};
@@ -18,33 +18,24 @@ pub(crate) struct Admission {
     pub proposed_bytes: AtomicU64,
     pub scans: Arc<Scans>,
     pub pacer: Arc<Pacer>,
-    /// The memory budget of the router in this process. It must be set before the first call of [`Self::memory`].
-    pub router_memory: OnceLock<Arc<MemoryBudget>>,
-    memory: OnceLock<Arc<MemoryBudget>>,
-    /// The budget of the whole process.
-    memory_bytes: usize,
+    /// The part of the memory budget that the router in this process leaves to the node.
+    pub memory: Arc<MemoryBudget>,
+    pub router_memory: Option<Arc<MemoryBudget>>,
 }
 
 impl Admission {
-    pub fn new(config: &Config, pacer: Arc<Pacer>) -> Self {
+    pub fn new(config: &Config, pacer: Arc<Pacer>, router_memory: Option<Arc<MemoryBudget>>) -> Self {
+        let of_router = router_memory.as_ref().map_or(0, |budget| budget.max().memory);
+        let memory = config.effective_memory_budget_bytes() - of_router;
         Self {
             traffic: Arc::new(Traffic::new(&config.limits)),
             requests: Semaphore::new(config.limits.requests_max),
             proposed_bytes: AtomicU64::new(0),
             scans: Scans::new(),
             pacer,
-            router_memory: OnceLock::new(),
-            memory: OnceLock::new(),
-            memory_bytes: config.effective_memory_budget_bytes(),
+            memory: MemoryBudget::new(Amount { memory, ..Amount::UNLIMITED }),
+            router_memory,
         }
-    }
-
-    /// The part of the memory budget that the router in this process leaves to the node.
-    pub fn memory(&self) -> &Arc<MemoryBudget> {
-        self.memory.get_or_init(|| {
-            let router = self.router_memory.get().map_or(0, |budget| budget.max().memory);
-            MemoryBudget::new(Amount { memory: self.memory_bytes - router, ..Amount::UNLIMITED })
-        })
     }
 
     /// Records a caller's read or write of documents, to which background work and scans give way.

@@ -47,8 +47,6 @@ pub(crate) struct Membership {
     pub leaving: AtomicBool,
     /// Cancelled when a leader proves that the directory lacks acknowledged writes. The node then exits.
     pub lost_writes: CancellationToken,
-    /// Cancelled when a member says that a revival has removed this node. The node then exits.
-    pub given_up: CancellationToken,
 }
 
 /// Where the node can be reached.
@@ -83,7 +81,6 @@ impl Membership {
             has_caught_up: AtomicBool::new(false),
             leaving: AtomicBool::new(false),
             lost_writes: CancellationToken::new(),
-            given_up: CancellationToken::new(),
         }
     }
 

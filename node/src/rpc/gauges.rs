@@ -168,7 +168,7 @@ fn storage(node: &Node) {
 fn limits(node: &Node) {
     let (limits, proposed) = (&node.config.limits, node.admission.proposed_bytes.load(Relaxed));
     gauge!("borough_proposed_bytes").set(proposed as f64);
-    let budgets = || std::iter::once(node.admission.memory()).chain(node.admission.router_memory.get());
+    let budgets = || std::iter::once(&node.admission.memory).chain(&node.admission.router_memory);
     let reserved: usize = budgets().map(|budget| budget.reserved().memory).sum();
     let budget: usize = budgets().map(|budget| budget.max().memory).sum();
     gauge!("borough_memory_reserved_bytes").set(reserved as f64);

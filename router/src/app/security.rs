@@ -31,35 +31,23 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads the files that `config` names.
+    /// Reads the files that `config` names. A router inside a `node` calls other nodes with the node's certificate.
     ///
     /// # Errors
     /// [`LoadError`].
-    pub fn load(config: &Config) -> Result<Self, LoadError> {
-        Self::load_as(config, Role::Router)
-    }
-
-    /// [`Self::load`] for a router inside `node`. It calls other nodes with the node's certificate.
-    ///
-    /// # Errors
-    /// As [`Self::load`].
-    pub fn load_beside(config: &Config, node: &'static dyn LocalNode) -> Result<Self, LoadError> {
-        let mut security = Self::load_as(config, Role::Node)?;
-        local::enable(&mut security.channel, node);
-        // The node reloads it for both.
-        security.cluster_tls = None;
-        Ok(security)
-    }
-
-    fn load_as(config: &Config, role: Role) -> Result<Self, LoadError> {
-        let mut channel = config.channel();
+    pub fn load(config: &Config, node: Option<&'static dyn LocalNode>) -> Result<Self, LoadError> {
+        let (mut channel, role) = (config.channel(), node.map_or(Role::Router, |_| Role::Node));
         let cluster_tls = ClusterTls::enable(&mut channel, &config.cluster_tls, role);
+        if let Some(node) = node {
+            local::enable(&mut channel, node);
+        }
         let rest_tls = config.tls.is_on().then(|| Credentials::rest(&config.tls.cert, &config.tls.key));
         Ok(Self {
             auth: ArcSwap::from_pointee(Auth::new(&config.auth, None).map_err(LoadError::Auth)?),
             cors: ArcSwap::from_pointee(config.cors.clone()),
             rest_tls: rest_tls.transpose()?,
-            cluster_tls: cluster_tls?,
+            // A node reloads it for both.
+            cluster_tls: cluster_tls?.filter(|_| node.is_none()),
             channel,
             refused: audit::Refused::default(),
         })

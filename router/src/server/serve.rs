@@ -57,26 +57,6 @@ fn unusable(error: LoadError) -> RunError {
     }
 }
 
-/// Runs a router until `shutdown`, then drains it: `/readyz` says no, requests in flight are finished.
-///
-/// # Errors
-/// [`RunError`].
-pub async fn run(config: Config, shutdown: CancellationToken) -> Result<(), RunError> {
-    run_with(config, shutdown, |_| {}).await
-}
-
-/// [`run`], telling the bound address as soon as connections are accepted (`listen` may name port 0).
-///
-/// # Errors
-/// [`RunError`].
-pub async fn run_with(
-    config: Config,
-    shutdown: CancellationToken,
-    on_bound: impl FnOnce(SocketAddr),
-) -> Result<(), RunError> {
-    run_with_handle(config, None, shutdown, |addr, _| on_bound(addr)).await
-}
-
 /// A running router.
 pub struct Handle(Arc<App>);
 
@@ -96,54 +76,25 @@ impl Handle {
     }
 }
 
-/// [`run_with`], also passing a [`Handle`]. Changes of `[auth]`, `[cors]` and `[rate-limit]` are taken from `source`.
+/// Serves until the shutdown, then drains: `/readyz` says no, and requests in flight are finished.
+pub type Serving = BoxFuture<'static, Result<(), RunError>>;
+
+/// Starts a router in the current runtime, and returns its address, since `listen` may name port 0. In the process of a
+/// `node`, `config.cluster_tls` is the node's. Changes of `[auth]`, `[cors]` and `[rate-limit]` are taken from `source`.
+///
+/// This is neither generic nor `async`, because a release build would then compile the whole router again in the caller's
+/// crate.
 ///
 /// # Errors
 /// [`RunError`].
-pub async fn run_with_handle(
+pub fn start(
     config: Config,
-    source: Option<SettingsSource>,
-    shutdown: CancellationToken,
-    on_bound: impl FnOnce(SocketAddr, Handle),
-) -> Result<(), RunError> {
-    recorder::install();
-    let security = Security::load(&config).map_err(unusable)?;
-    let (bound, handle, serving) = start(config, security, source, shutdown)?;
-    on_bound(bound, handle);
-    serving.await
-}
-
-/// [`run_with_handle`] in the process of `node`. `config.cluster_tls` is the node's.
-///
-/// # Errors
-/// [`RunError`].
-#[doc(hidden)]
-pub fn run_embedded(
-    config: Config,
-    node: &'static dyn LocalNode,
-    source: Option<SettingsSource>,
-    shutdown: CancellationToken,
-    on_bound: impl FnOnce(SocketAddr, Handle) + Send + 'static,
-) -> BoxFuture<'static, Result<(), RunError>> {
-    Box::pin(async move {
-        recorder::install();
-        let security = Security::load_beside(&config, node).map_err(unusable)?;
-        let (bound, handle, serving) = start(config, security, source, shutdown)?;
-        on_bound(bound, handle);
-        serving.await
-    })
-}
-
-type Serving = BoxFuture<'static, Result<(), RunError>>;
-
-/// Binds and starts the background tasks. This is neither generic nor `async`, because a release build would then
-/// compile the whole router again in the caller's crate.
-fn start(
-    config: Config,
-    security: Security,
+    node: Option<&'static dyn LocalNode>,
     source: Option<SettingsSource>,
     shutdown: CancellationToken,
 ) -> Result<(SocketAddr, Handle, Serving), RunError> {
+    recorder::install();
+    let security = Security::load(&config, node).map_err(unusable)?;
     if let Some(reason) = config.lacks_tls(false) {
         return Err(RunError::Security(reason));
     }

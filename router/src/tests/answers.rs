@@ -77,7 +77,7 @@ async fn an_answer_has_its_room_until_it_is_read() {
     let (_node, node) = FakeNode::start(&tasks).await;
     // More than one answer and the system's buffers for a connection have, less than two answers.
     let config = Config { nodes: vec![node], ..limited(20 << 20) };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     let ask = async |method: &str, path: &str, body: &str| {
         let mut stream = TcpStream::connect(addr).await.unwrap();
         let length = body.len();

@@ -37,7 +37,7 @@ async fn a_full_router_answers_its_probes_and_refuses_the_others() {
     let limits = LimitsConfig { connections_max: 2, ..LimitsConfig::default() };
     let listen = "127.0.0.1:0".parse().unwrap();
     let (addr, run) =
-        start(&tasks, Config { listen, nodes: vec![node], limits, ..Config::default() }, &shutdown).await;
+        start(&tasks, Config { listen, nodes: vec![node], limits, ..Config::default() }, &shutdown);
     let ask = async |path: &str| {
         let answer = tokio::time::timeout(LIMIT, exchange(addr, path)).await;
         answer.unwrap_or_else(|_| panic!("{path} is not answered"))
@@ -94,7 +94,7 @@ async fn connections_without_a_token_give_their_places_to_new_ones() {
     let listen = "127.0.0.1:0".parse().unwrap();
     let mut config = Config { listen, nodes: vec![node], limits, ..super::auth::config() };
     config.auth.anonymous = serde_json::from_str(r#"[{"collections":["users"]}]"#).unwrap();
-    let (addr, _run) = start(&tasks, config, &shutdown).await;
+    let (addr, _run) = start(&tasks, config, &shutdown);
     let connect = async || TcpStream::connect(addr).await.unwrap();
     let mut known = connect().await;
     assert_eq!(head(&mut known, "/v1/users/a", TOKEN).await, 404);
@@ -135,7 +135,7 @@ async fn old_connections_end_without_failing_a_request_unless_the_router_is_full
         let limits = LimitsConfig { connections_max, connection_age_max, ..LimitsConfig::default() };
         let (listen, drain_delay) = ("127.0.0.1:0".parse().unwrap(), Some(Duration::ZERO));
         let config = Config { listen, nodes: vec![node], limits, drain_delay, ..Config::default() };
-        let (addr, run) = start(&tasks, config, &shutdown).await;
+        let (addr, run) = start(&tasks, config, &shutdown);
         // The pool of the Rust client, without the retries above it.
         let pool = http_client::build::<Full<Bytes>>(http_client::no_tls(), LIMIT);
         let is_full = clients == connections_max;

@@ -73,7 +73,7 @@ impl World {
         config.request_timeout = Duration::from_secs(5);
         let settings = ForwardSettings { attempt: Duration::from_millis(500), ..ForwardSettings::default() };
         let forwarder = Forwarder::start(vec![addr], settings, &tasks, &stop);
-        let security = crate::app::security::Security::load(&config).unwrap();
+        let security = crate::app::security::Security::load(&config, None).unwrap();
         let app = Arc::new(App::new(config, forwarder, security));
         Self { service: service(&app), app, node }
     }

@@ -9,7 +9,7 @@ use borough_proto::wire;
 use bytes::Bytes;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -133,21 +133,20 @@ async fn bodies_beyond_the_bound_of_all_together_are_refused_as_not_applied() {
 }
 
 /// A router that runs: where it listens, and how it ends.
-pub async fn start(
+pub fn start(
     tasks: &TaskTracker,
     config: Config,
     shutdown: &CancellationToken,
 ) -> (SocketAddr, JoinHandle<Result<(), RunError>>) {
-    let (sender, bound) = oneshot::channel();
-    let run = tasks.spawn(crate::run_with(config, shutdown.clone(), |addr| sender.send(addr).unwrap()));
-    (bound.await.unwrap(), run)
+    let (addr, _, serving) = crate::start(config, None, None, shutdown.clone()).unwrap();
+    (addr, tasks.spawn(serving))
 }
 
 #[tokio::test]
 async fn the_router_exits_when_its_map_watch_ends() {
     // The watch gives up when it has no node to ask.
     let config = Config { listen: "127.0.0.1:0".parse().unwrap(), nodes: Vec::new(), ..Config::default() };
-    let (_, run) = start(&TaskTracker::new(), config, &CancellationToken::new()).await;
+    let (_, run) = start(&TaskTracker::new(), config, &CancellationToken::new());
     let ended = tokio::time::timeout(Duration::from_secs(30), run).await.unwrap().unwrap();
     assert!(matches!(ended, Err(RunError::TaskStopped)), "{ended:?}");
 }
@@ -173,7 +172,7 @@ async fn who_has_just_connected_is_answered_at_stop() {
         drain_delay: Some(Duration::ZERO),
         ..Config::default()
     };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     exchange(addr, "/v1/users/a").await;
     let mut streams = Vec::new();
     for n in 0..10 {
@@ -206,7 +205,7 @@ async fn a_router_serves_its_docs_limits_its_clients_and_stops() {
         rate_limit: RateLimitConfig { per_second: 1, burst: 1, trust_forwarded: false },
         ..Config::default()
     };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     let first = exchange(addr, "/v1/users/a").await;
     assert!(first.starts_with("HTTP/1.1 404") && first.contains("ratelimit-policy:"), "{first}");
     let mut limited = None;
@@ -289,7 +288,7 @@ async fn heads_that_are_no_http_or_too_large_are_problems_too() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let (_node, addr) = FakeNode::start(&tasks).await;
     let config = Config { listen: "127.0.0.1:0".parse().unwrap(), nodes: vec![addr], ..Config::default() };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     let good = "GET /livez HTTP/1.1\r\nhost: x\r\n\r\n";
     let put = "PUT /v1/users/a HTTP/1.1\r\nhost: x\r\ncontent-length: 9\r\n\r\n{\"a\":\"b\"}";
     let head = "HEAD /v1/users/nobody HTTP/1.1\r\nhost: x\r\n\r\n";
@@ -343,7 +342,7 @@ async fn an_answer_that_nothing_has_changed_tells_no_length() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let (_node, addr) = FakeNode::start(&tasks).await;
     let config = Config { listen: "127.0.0.1:0".parse().unwrap(), nodes: vec![addr], ..Config::default() };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     let put = "PUT /v1/users/a HTTP/1.1\r\nhost: x\r\ncontent-length: 2\r\n\r\n{}";
     for method in ["GET", "HEAD"] {
         let read = format!("{method} /v1/users/a HTTP/1.1\r\nhost: x\r\nif-none-match: *\r\n\r\n");
@@ -360,7 +359,7 @@ async fn a_refused_upload_of_any_size_gets_to_read_its_answer() {
     let (tasks, shutdown) = (TaskTracker::new(), CancellationToken::new());
     let (_node, addr) = FakeNode::start(&tasks).await;
     let config = Config { listen: "127.0.0.1:0".parse().unwrap(), nodes: vec![addr], ..Config::default() };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     // More than is read of a refused body before it is answered, and more than the kernel's buffers hold.
     let upload = vec![b' '; 48 << 20];
     for (path, kind, status) in [
@@ -415,9 +414,8 @@ async fn a_peer_that_goes_on_sending_does_not_hold_up_the_stop() {
         drain_delay: Some(Duration::ZERO),
         ..Config::default()
     };
-    let (sender, bound) = oneshot::channel();
-    let run = tasks.spawn(crate::run_with(config, shutdown.clone(), |addr| sender.send(addr).unwrap()));
-    let (mut answers, mut uploads) = TcpStream::connect(bound.await.unwrap()).await.unwrap().into_split();
+    let (bound, run) = start(&tasks, config, &shutdown);
+    let (mut answers, mut uploads) = TcpStream::connect(bound).await.unwrap().into_split();
     let head = "PUT /v1/users/a HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 99999999999\r\n\r\n";
     uploads.write_all(head.as_bytes()).await.unwrap();
     // Until the router lets go of the connection.
@@ -489,7 +487,7 @@ async fn a_connection_speaks_http_1_names_one_host_and_is_not_waited_for_without
     let limits = LimitsConfig { connection_idle_max: idle_max, ..LimitsConfig::default() };
     let listen = "127.0.0.1:0".parse().unwrap();
     let config = Config { listen, nodes: vec![addr], limits, ..Config::default() };
-    let (addr, run) = start(&tasks, config, &shutdown).await;
+    let (addr, run) = start(&tasks, config, &shutdown);
     let good = "GET /livez HTTP/1.1\r\nhost: x\r\n\r\n";
 
     for (head, status) in [

@@ -31,8 +31,9 @@ fn local_calls_have_a_routers_rights_and_need_nothing_of_its_runtime() {
         let (dir, tasks, stop) = (tempfile::tempdir().unwrap(), TaskTracker::new(), CancellationToken::new());
         let node: &'static InProcess = Box::leak(Box::new(InProcess::new(Progress::default())));
         assert!(node.obstacle().unwrap().starts_with("the node is starting"));
-        let running = crate::run_beside(config(dir.path(), EngineKind::Sled, &[]), node, stop.clone());
-        let running = tasks.spawn(Box::pin(running));
+        let config = config(dir.path(), EngineKind::Sled, &[]);
+        let running =
+            tasks.spawn(crate::run(config, crate::Environment::default(), Some(node), stop.clone()));
         until("the node is open", async || node.is_open()).await;
 
         let mut settings = ForwardSettings::default();

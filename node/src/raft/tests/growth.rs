@@ -53,14 +53,15 @@ pub struct Running {
 impl Running {
     pub fn start(tasks: &TaskTracker, config: Config) -> Self {
         let (data, stop) = (config.data_dir.clone(), CancellationToken::new());
-        let done = tasks.spawn(Box::pin(lifecycle::run(config, stop.clone())));
+        let done = tasks.spawn(lifecycle::run(config, crate::Environment::default(), None, stop.clone()));
         Self { data, stop, done }
     }
 
     /// A node that is also called through `local`, as by an embedded router.
     pub fn beside(tasks: &TaskTracker, config: Config, local: &'static lifecycle::InProcess) -> Self {
         let (data, stop) = (config.data_dir.clone(), CancellationToken::new());
-        let done = tasks.spawn(Box::pin(lifecycle::run_beside(config, local, stop.clone())));
+        let done =
+            tasks.spawn(lifecycle::run(config, crate::Environment::default(), Some(local), stop.clone()));
         Self { data, stop, done }
     }
 

@@ -80,7 +80,7 @@ fn a_node_whose_log_is_gone_is_refused() {
         // The loss is detected even without the map.
         std::fs::remove_file(dir.path().join("map.bin")).unwrap();
         let config = config(dir.path(), EngineKind::Sled, &[]);
-        let ended = Box::pin(lifecycle::run(config, CancellationToken::new())).await;
+        let ended = lifecycle::run(config, Environment::default(), None, CancellationToken::new()).await;
         let error = ended.unwrap_err();
         assert!(matches!(error, lifecycle::RunError::DataDir(_)), "{error}");
         assert!(error.to_string().contains("log lacks replicas"), "{error}");

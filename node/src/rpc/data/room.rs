@@ -86,7 +86,7 @@ impl<'a> RequestMemory<'a> {
     }
 
     fn reservation(&mut self) -> &mut Reservation {
-        self.reservation.get_or_insert_with(|| self.node.admission.memory().reservation(self.caller))
+        self.reservation.get_or_insert_with(|| self.node.admission.memory.reservation(self.caller))
     }
 
     /// Counts a request that has arrived. It cannot wait, because it takes its memory already.
@@ -125,7 +125,7 @@ impl<'a> RequestMemory<'a> {
         }
         self.reservation = None;
         let reserving =
-            self.node.admission.memory().reserve(self.caller, Amount::reply(bytes), wait_until(deadline));
+            self.node.admission.memory.reserve(self.caller, Amount::reply(bytes), wait_until(deadline));
         self.reservation = Some(Box::pin(reserving).await.map_err(refused)?);
         Ok(())
     }
