@@ -54,12 +54,14 @@ pub enum CertCommand {
     ///
     /// Open connections are closed. This cannot be undone, so install a replacement first.
     #[command(
-        after_help = "Example:\n  borough cert revoke leaked.crt --node 10.0.0.1:7070 --cert-dir certs",
-        arg = super::operations::more_files()
+        after_help = "Example:\n  borough cert revoke leaked.crt --node 10.0.0.1:7070 --cert-dir certs"
     )]
     Revoke {
         /// PEM file of the certificate
         file: PathBuf,
+        /// More certificates. Of several, those that are in use or have expired are skipped
+        #[arg(value_name = "FILE")]
+        more_files: Vec<PathBuf>,
         /// Revoke it even if it seems to be in use, or ca.crt does not accept it
         #[arg(long)]
         force: bool,
@@ -85,8 +87,6 @@ pub enum CertCommand {
 
 #[derive(Debug, Args)]
 pub struct AnyNode {
-    #[command(flatten)]
-    pub(crate) extra: super::operations::Extra,
     /// The gRPC address of any node
     #[arg(long, value_name = "ADDR")]
     pub node: String,

@@ -45,8 +45,8 @@ pub async fn run(command: CertCommand) -> Result<()> {
             issue(&args, Role::Client, &format!("client-{name}"), &[])
         }
         CertCommand::Show { files } => return show::run(&files),
-        CertCommand::Revoke { file, force, node } => {
-            let files = [vec![file], node.extra.more_files].concat();
+        CertCommand::Revoke { file, more_files, force, node } => {
+            let files = [vec![file], more_files].concat();
             return Box::pin(revoke::run(&files, force, &node.node, node.certs.path())).await;
         }
         CertCommand::Revoked(node) => return Box::pin(revoke::list(&node.node, node.certs.path())).await,

@@ -15,8 +15,8 @@ use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::cli::{
-    DrainArgs, NodeArg, OperationArgs, PurgeArgs, RebalanceArgs, SetEngineArgs, SetReplicasArgs, ShardArgs,
-    SplitArgs, Target,
+    DrainArgs, MergeArgs, NodeArg, OperationArgs, PurgeArgs, RebalanceArgs, RemoveArgs, SetEngineArgs,
+    SetReplicasArgs, SplitArgs, Target,
 };
 use crate::commands::client;
 use crate::exit::{print, say, warn};
@@ -177,7 +177,7 @@ pub async fn cancel(args: OperationArgs) -> Result<()> {
 /// When that could not end, or, with `--wait`, has not.
 pub async fn drain(args: DrainArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
+    let node = nodes::named(&admin, &args.node).await?;
     let started = admin.drain(node).await?;
     if args.wait { watch(&admin, started).await } else { told(&started) }
 }
@@ -188,7 +188,7 @@ pub async fn drain(args: DrainArgs) -> Result<()> {
 /// When there is no such node.
 pub async fn undrain(args: NodeArg) -> Result<()> {
     let admin = admin(&args.target)?;
-    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
+    let node = nodes::named(&admin, &args.node).await?;
     match admin.undrain(node).await? {
         Some(cancelled) => told(&cancelled),
         None => print(&format!("node {node} is a member\n")),
@@ -199,14 +199,10 @@ pub async fn undrain(args: NodeArg) -> Result<()> {
 ///
 /// # Errors
 /// When its replicas could not be moved off it, or, with `--wait`, have not been.
-pub async fn remove(args: DrainArgs) -> Result<()> {
+pub async fn remove(RemoveArgs { drain: args, when_replaced, force }: RemoveArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    let node = nodes::named(&admin, args.node, args.extra.address.as_deref()).await?;
-    let force = if args.extra.when_replaced {
-        nodes::wait_for_replacement(&admin, node).await?
-    } else {
-        args.extra.force
-    };
+    let node = nodes::named(&admin, &args.node).await?;
+    let force = if when_replaced { nodes::wait_for_replacement(&admin, node).await? } else { force };
     let drain = if force { admin.force_remove(node).await } else { admin.remove(node).await }?;
     warn(&format!(
         "node {node} leaves the cluster permanently; its machine can return only as a new node, with an empty data directory"
@@ -225,10 +221,10 @@ pub async fn remove(args: DrainArgs) -> Result<()> {
 ///
 /// # Errors
 /// When the cluster refuses or, with `--wait`, the split does not complete.
-pub async fn split(SplitArgs { common, force }: SplitArgs) -> Result<()> {
-    let (admin, shard) = (admin(&common.target)?, common.shard);
+pub async fn split(SplitArgs { shard, target, wait, force }: SplitArgs) -> Result<()> {
+    let admin = admin(&target)?;
     let started = if force { admin.force_split(shard).await } else { admin.split(shard).await }?;
-    if !common.wait {
+    if !wait {
         return told(&started);
     }
     let new = new_shards(&started);
@@ -240,16 +236,17 @@ pub async fn split(SplitArgs { common, force }: SplitArgs) -> Result<()> {
 ///
 /// # Errors
 /// When the cluster refuses or, with `--wait`, the merge does not complete.
-pub async fn merge(args: ShardArgs) -> Result<()> {
+pub async fn merge(args: MergeArgs) -> Result<()> {
     let admin = admin(&args.target)?;
-    if let Some(to) = args.extra.to {
+    if let Some(to) = args.to {
         return merge_down::run(&admin, to as usize).await;
     }
+    let shard = args.shard.context("give a shard or --to")?;
     if !args.wait {
-        return told(&admin.merge(args.shard).await?);
+        return told(&admin.merge(shard).await?);
     }
     let before = admin.status().await?.shards;
-    let started = admin.merge(args.shard).await?;
+    let started = admin.merge(shard).await?;
     let new = new_shards(&started);
     watch(&admin, started).await?;
     // The operation does not say which neighbour the cluster chose.

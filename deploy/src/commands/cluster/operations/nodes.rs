@@ -9,16 +9,16 @@ use borough_proto::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
 use super::SILENCE_MAX;
+use crate::cli::NodeName;
 use crate::exit::{say, warn};
 
 /// Far below `placement.settle`, after which the cluster would split shards for the new node.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// The id of the node at `address`, or else `id`.
-pub(super) async fn named(admin: &Admin, id: u64, address: Option<&str>) -> Result<u64> {
-    match address {
-        Some(address) => at(&admin.status().await?.nodes, address),
-        None => Ok(id),
+pub(super) async fn named(admin: &Admin, name: &NodeName) -> Result<u64> {
+    match name {
+        NodeName::Id(id) => Ok(*id),
+        NodeName::Address(address) => at(&admin.status().await?.nodes, address),
     }
 }
 
