@@ -164,18 +164,17 @@ pub struct LimitsConfig {
     /// The work that one write request may do in a shard that this node leads, beyond writing its documents.
     #[garde(range(min = 1_000_000))]
     pub request_work_max: u64,
-    /// How long a backup's cut may hold writes back. Zero is `auto`: it follows the round trips to the peers.
-    #[serde(with = "zero_duration_is_auto")]
-    #[garde(if(cond = !self.cut_hold_max.is_zero(), custom(at_least::<1>)))]
-    pub cut_hold_max: Duration,
+    /// How long a backup's cut may hold writes back. Unset: it follows the round trips to the peers.
+    #[serde(with = "humantime_serde")]
+    #[garde(inner(custom(at_least::<1>)))]
+    pub cut_hold_max: Option<Duration>,
     /// Applied writes that the engine has yet to be given, over all shards, in bytes. The log has them, too.
     #[garde(range(min = 1 << 16))]
     pub engine_buffer_bytes_max: u64,
-    /// Idempotency records of one shard, in bytes; the oldest go first. 0 is `auto`: sized from the disk, and none
+    /// Idempotency records of one shard, in bytes; the oldest go first. Unset: sized from the disk, and none
     /// goes within an hour.
-    #[serde(with = "zero_is_auto")]
-    #[garde(if(cond = self.idempotency_bytes_max != 0, range(min = 1 << 16)))]
-    pub idempotency_bytes_max: u64,
+    #[garde(range(min = 1 << 16))]
+    pub idempotency_bytes_max: Option<u64>,
     /// Change records of one shard, in bytes; the oldest go first.
     #[garde(range(min = 1 << 16))]
     pub changes_bytes_max: u64,
@@ -254,9 +253,9 @@ impl Default for LimitsConfig {
             queue_length_min: admission::QUEUE_LENGTH_MIN,
             proposed_bytes_max: 64 << 20,
             request_work_max: borough_proto::work::BUDGET_DEFAULT,
-            cut_hold_max: Duration::ZERO,
+            cut_hold_max: None,
             engine_buffer_bytes_max: 64 << 20,
-            idempotency_bytes_max: 0,
+            idempotency_bytes_max: None,
             changes_bytes_max: 64 << 20,
             changes_held_bytes_max: 512 << 20,
             changes_retention: Duration::from_secs(24 * 3600),
@@ -364,38 +363,4 @@ impl Config {
 #[expect(clippy::ptr_arg, reason = "garde passes the field's own type")]
 fn not_empty_path(path: &PathBuf, (): &()) -> garde::Result {
     if path.as_os_str().is_empty() { Err(garde::Error::new("must be set")) } else { Ok(()) }
-}
-
-/// Shows 0 as an unset value, for a field whose released type cannot become an `Option`.
-mod zero_is_auto {
-    use std::num::NonZeroU64;
-
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    pub fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-        NonZeroU64::new(*value).serialize(serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
-        Ok(Option::<NonZeroU64>::deserialize(deserializer)?.map_or(0, NonZeroU64::get))
-    }
-}
-
-/// The same for a duration.
-mod zero_duration_is_auto {
-    use std::time::Duration;
-
-    use serde::de::Error as _;
-    use serde::{Deserializer, Serializer};
-
-    pub fn serialize<S: Serializer>(value: &Duration, serializer: S) -> Result<S::Ok, S::Error> {
-        humantime_serde::serialize(&Some(*value).filter(|value| !value.is_zero()), serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Duration, D::Error> {
-        match humantime_serde::deserialize::<Option<Duration>, D>(deserializer)? {
-            Some(value) if value.is_zero() => Err(D::Error::custom("must be at least 1ms")),
-            value => Ok(value.unwrap_or_default()),
-        }
-    }
 }

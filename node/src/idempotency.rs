@@ -44,7 +44,7 @@ impl KeyBytesBudget {
         });
         let spare = node.disk.free_bytes.load(Relaxed).saturating_sub(node.disk.reserve.bytes());
         Self {
-            explicit: Some(limits.idempotency_bytes_max).filter(|&bytes| bytes != 0),
+            explicit: limits.idempotency_bytes_max,
             bytes_max: spare.saturating_add(used) / DISK_PARTS,
             used,
             shares,

@@ -166,7 +166,7 @@ fn every_source_takes_the_sizes_and_durations_of_flags() {
     };
     let config: Config = load(&sources).unwrap();
     assert_eq!((config.cache_bytes, config.log.segment_bytes), (Some(1 << 30), 64_000_000));
-    assert_eq!((config.limits.idempotency_bytes_max, &*config.zone), (2 << 20, "1h"));
+    assert_eq!((config.limits.idempotency_bytes_max, &*config.zone), (Some(2 << 20), "1h"));
     assert_eq!([config.scrub_period, config.backup_age_max].map(|time| time.as_secs() / 3600), [36, 168]);
     let flags = vec![flag("nodes", "a:1"), flag("limits.body-bytes-max", "1GiB")];
     let router: borough_router::Config = load(&Sources { flags, ..Sources::default() }).unwrap();
@@ -291,12 +291,15 @@ fn moves_have_a_limit_in_the_cluster_only_if_it_is_set() {
         flags: vec![flag("data-dir", "/d"), flag("placement.moves-max", text)],
         ..Sources::default()
     };
-    for (text, expected) in [("4", 4), ("auto", usize::MAX)] {
+    for (text, expected) in [("4", Some(4)), ("auto", None)] {
         assert_eq!(load::<Config>(&with(text)).unwrap().placement.moves_max, expected);
     }
-    assert_eq!(Config::default().placement.moves_max, usize::MAX);
-    for text in ["0", "65"] {
-        assert!(faults(&with(text))[0].starts_with("placement.moves-max: must be 1 to 64"), "{text}");
+    assert_eq!(Config::default().placement.moves_max, None);
+    for (text, rule) in [("0", "at least 1"), ("65", "at most 64")] {
+        assert!(
+            faults(&with(text))[0].starts_with(&format!("placement.moves-max: must be {rule}")),
+            "{text}"
+        );
     }
 }
 

@@ -17,10 +17,9 @@ pub struct PlacementConfig {
     #[garde(skip)]
     pub settle: Duration,
     /// Concurrent moves in the cluster, at most two per node. Adding a replica to an unwritten shard does not count.
-    /// Unset, it is `usize::MAX`, and only the limit for each node applies.
-    #[serde(with = "limit")]
-    #[garde(custom(limit::check))]
-    pub moves_max: usize,
+    /// Unset, only the limit for each node applies.
+    #[garde(range(min = 1, max = 64))]
+    pub moves_max: Option<usize>,
     /// Leaders move to the first of these zones that has a healthy, caught-up voter, and shards keep a replica in each.
     #[garde(length(max = 16), inner(length(min = 1, max = 64)))]
     pub leader_zones: Vec<String>,
@@ -43,34 +42,12 @@ pub struct PlacementConfig {
     pub keep_replaced: Duration,
 }
 
-/// `moves_max` as an optional setting. Its released type cannot become an `Option`.
-mod limit {
-    use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-    const MAX: usize = 64;
-
-    pub fn serialize<S: Serializer>(limit: &usize, serializer: S) -> Result<S::Ok, S::Error> {
-        Some(*limit).filter(|&limit| limit != usize::MAX).serialize(serializer)
-    }
-
-    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<usize, D::Error> {
-        Ok(Option::deserialize(deserializer)?.unwrap_or(usize::MAX))
-    }
-
-    pub fn check(limit: &usize, (): &()) -> garde::Result {
-        match *limit {
-            1..=MAX | usize::MAX => Ok(()),
-            _ => Err(garde::Error::new(format!("must be 1 to {MAX}, or auto"))),
-        }
-    }
-}
-
 impl Default for PlacementConfig {
     fn default() -> Self {
         Self {
             rebalance: true,
             settle: Duration::from_secs(10),
-            moves_max: usize::MAX,
+            moves_max: None,
             leader_zones: Vec::new(),
             spread_leaders: None,
             auto_split: None,

@@ -41,11 +41,8 @@ enum Refusal {
 
 /// How long an attempt may hold writes.
 pub(super) fn hold_max(node: &Node) -> Duration {
-    match node.config.limits.cut_hold_max {
-        // The phases take six and a half round trips if a transaction has to be resolved.
-        Duration::ZERO => node.peers.round_trips.extend(HOLD_MAX_NEAR, 8),
-        set => set,
-    }
+    // The phases take six and a half round trips if a transaction has to be resolved.
+    node.config.limits.cut_hold_max.unwrap_or_else(|| node.peers.round_trips.extend(HOLD_MAX_NEAR, 8))
 }
 
 /// Runs one phase in the requested shards.

@@ -22,7 +22,7 @@ use super::RunError;
 use crate::certificates::Register;
 use crate::config::Config;
 use crate::node::Node;
-use crate::rpc::authorize::{Peer, REVOKED_ENDING, Trust};
+use crate::rpc::authorize::{Peer, Trust};
 
 /// A refused connection stays open briefly, so that its caller learns the reason or fetches a renewal.
 const REFUSED_LIFETIME: Duration = Duration::from_secs(2);
@@ -130,7 +130,7 @@ impl Acceptor {
         let tcp = Metered::new(tcp, seat.clone());
         if first != [HANDSHAKE_BYTE] {
             if self.required {
-                return Some(self.refuse(tcp, addr, TLS_REQUIRED.to_owned()));
+                return Some(self.refuse(tcp, addr, Trust::Refused, TLS_REQUIRED.to_owned()));
             }
             seat.admit();
             return Some(Stream::new(
@@ -154,12 +154,12 @@ impl Acceptor {
         let Some(certificate) = certificate.filter(|certificate| !certificate.role_names().is_empty()) else {
             let reason =
                 format!("the certificate of {} names no role such as node.borough.internal", addr.ip());
-            return Some(self.refuse(tls, addr, reason));
+            return Some(self.refuse(tls, addr, Trust::Refused, reason));
         };
         let key = key_digest(&certificate.der);
         if self.credentials.is_revoked(&key) {
-            let reason = format!("the certificate {:?}{REVOKED_ENDING}", certificate.subject);
-            return Some(self.refuse(tls, addr, reason));
+            let reason = format!("the certificate {:?} was revoked", certificate.subject);
+            return Some(self.refuse(tls, addr, Trust::Revoked, reason));
         }
         seat.admit();
         let now_ms = crate::clock::now_ms();
@@ -172,9 +172,15 @@ impl Acceptor {
         }))
     }
 
-    fn refuse(&self, stream: impl ByteStream + 'static, addr: SocketAddr, reason: String) -> Accepted {
+    fn refuse(
+        &self,
+        stream: impl ByteStream + 'static,
+        addr: SocketAddr,
+        trust: fn(String) -> Trust,
+        reason: String,
+    ) -> Accepted {
         self.warn(addr, &reason);
-        let peer = Arc::new(Peer { addr, trust: Trust::Refused(reason) });
+        let peer = Arc::new(Peer { addr, trust: trust(reason) });
         // The time starts when the server first reads.
         Stream::new(stream, peer, async { tokio::time::sleep(REFUSED_LIFETIME).await })
     }

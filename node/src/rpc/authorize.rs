@@ -17,10 +17,6 @@ use tower::Service;
 
 use crate::map::MapCell;
 
-/// Ends the reason for refusing a revoked certificate. [`Trust`] is released and cannot gain a variant, so this constant
-/// serves as one. Do not reword it: callers before release 0.6 look for it.
-pub(crate) const REVOKED_ENDING: &str = " was revoked";
-
 /// The other end of a connection. Requests carry none while TLS is off.
 pub struct Peer {
     pub addr: SocketAddr,
@@ -37,13 +33,15 @@ pub enum Trust {
     },
     /// Every call but `Renewals.Fetch` fails with this reason.
     Refused(String),
+    /// The same for a revoked certificate.
+    Revoked(String),
 }
 
 impl Peer {
     pub fn name(&self) -> &str {
         match &self.trust {
             Trust::Certified { subject, .. } => subject,
-            Trust::Plain | Trust::Refused(_) => "anonymous",
+            Trust::Plain | Trust::Refused(_) | Trust::Revoked(_) => "anonymous",
         }
     }
 
@@ -72,9 +70,7 @@ impl Peer {
                     allowed.join(" or ")
                 )))
             }
-            Trust::Refused(reason) if reason.ends_with(REVOKED_ENDING) => {
-                Err(Cause::CallerRevoked.mark(Status::unauthenticated(reason)))
-            }
+            Trust::Revoked(reason) => Err(Cause::CallerRevoked.mark(Status::unauthenticated(reason))),
             Trust::Refused(reason) => Err(Status::unauthenticated(reason)),
         }
     }

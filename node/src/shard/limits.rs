@@ -64,8 +64,7 @@ impl Usage {
         let scaled = |bytes: u64| bytes.saturating_mul(limit_factor.into());
         let changes_fit = self.changes_bytes <= scaled(limits.changes_bytes_max);
         // Without this setting, idempotency keys have no limit per shard. They share the budget of their node.
-        let keys_fit = limits.idempotency_bytes_max == 0
-            || self.idempotency_bytes <= scaled(limits.idempotency_bytes_max);
+        let keys_fit = limits.idempotency_bytes_max.is_none_or(|max| self.idempotency_bytes <= scaled(max));
         let backlogs_bytes_max = scaled(limits.changes_held_bytes_max);
         let backlogs_fit =
             self.queues.all().all(|queue| queue.bytes < self.queues.bytes_max(queue, backlogs_bytes_max));
@@ -215,7 +214,7 @@ mod tests {
         let bytes = alone.shard.machine.header().idempotency_bytes;
         let keys =
             |idempotency_bytes_max| narrowed(&alone, &LimitsConfig { idempotency_bytes_max, ..limits });
-        assert_eq!([0, bytes, bytes - 1].map(keys), [1, 1, 2]);
+        assert_eq!([None, Some(bytes), Some(bytes - 1)].map(keys), [1, 1, 2]);
         alone.end().await;
     }
 }

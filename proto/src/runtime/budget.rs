@@ -17,8 +17,6 @@ pub struct AttemptBudget {
     refilled_ms: AtomicU64,
 }
 
-pub use AttemptBudget as Budget; // Released name
-
 impl AttemptBudget {
     /// The budget for retries of requests that were refused for load: a tenth of the requests.
     pub fn for_retries(now: Instant) -> Self {

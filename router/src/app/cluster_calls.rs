@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use borough_proto::backoff::Backoff;
 use borough_proto::conditions::LOST_QUORUM_REMEDY;
 use borough_proto::error::{Outcome, ProblemType};
 use borough_proto::exchange::Forwarder;
-use borough_proto::exchange::backoff::Backoff;
 use borough_proto::exchange::channel::{ChannelSettings, cluster_client, met_expired_certificate};
 use borough_proto::exchange::fence::{FencedChannel, Headers};
 use borough_proto::exchange::local::OWN_ADDRESS;

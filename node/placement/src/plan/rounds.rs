@@ -97,7 +97,8 @@ impl Planner {
         let plan = self.complete.as_ref().is_none_or(|last| {
             !Arc::ptr_eq(&last.0, catalog) || (&last.1, last.2) != (&standings, rebalance)
         });
-        let allowed = Allowed { judge, plan, rebalance, leaders, moves_max: settings.moves_max };
+        let allowed =
+            Allowed { judge, plan, rebalance, leaders, moves_max: settings.moves_max.unwrap_or(usize::MAX) };
         let (steps, outlook) = next(catalog, observed, allowed);
         if let Some(outlook) = outlook {
             observed.expects(outlook);

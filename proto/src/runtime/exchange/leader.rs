@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::Forwarder;
-use super::backoff::Backoff;
+use crate::backoff::Backoff;
 use crate::wire::{self, Fault, FaultCode};
 use crate::{NodeId, ShardId};
 

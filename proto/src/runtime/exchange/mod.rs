@@ -4,7 +4,6 @@
 //! [`watch`] keeps the cluster map current, [`forward`] sends a request to the right node until it has
 //! an answer or the caller's deadline passes. It knows no HTTP and no JSON.
 
-pub mod backoff;
 pub mod backup;
 #[doc(hidden)]
 pub mod cause;

@@ -27,12 +27,12 @@ use tonic::transport::Channel;
 use tracing::{debug, info, warn};
 
 use super::DataProtocol;
-use super::backoff::Backoff;
 use super::channel::{ChannelSettings, data_client};
 use super::fence::{FencedChannel, Headers};
 use super::local::{LocalNode, Replies, only_reads};
 use super::mux::{Answers, CallError, Ended, Limits, Mux, Requests};
 use super::trace::Span;
+use crate::backoff::Backoff;
 use crate::cluster_map::ClusterMap;
 use crate::id::NodeId;
 use crate::limits::MESSAGE_BYTES_MAX;

@@ -17,12 +17,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, info, warn};
 
-use super::backoff::Backoff;
 use super::cause::Cause;
 use super::channel::{BadAddr, ChannelSettings, cluster_client, met_expired_certificate};
 use super::fence::check_sender;
 use super::pool::Pool;
 use super::topology::Topology;
+use crate::backoff::Backoff;
 use crate::cluster_map::{ClusterMap, MapError};
 use crate::id::{NodeId, ShardId};
 use crate::token::Digest;

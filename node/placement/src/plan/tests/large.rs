@@ -57,7 +57,7 @@ fn fifty_nodes_repair_one_in_a_fifth_of_the_rounds_that_five_take() {
 #[test]
 fn a_set_limit_holds_for_the_whole_cluster() {
     let mut model = Model::new(50, 200, 1);
-    model.settings.moves_max = 3;
+    model.settings.moves_max = Some(3);
     assert!(empty(&mut model, Model::kill).rounds >= 12 / 3);
 }
 
@@ -101,7 +101,7 @@ fn the_shards_with_the_fewest_copies_are_repaired_first() {
     let mut model = Model::new(9, 36, 1);
     model.commit(Change::SetReplicas(wire::SetReplicas { replicas: 5, ..Default::default() }));
     finish(&mut model);
-    model.settings.moves_max = 1;
+    model.settings.moves_max = Some(1);
     model.kill(2);
     model.kill(3);
     let mut order = Vec::new();

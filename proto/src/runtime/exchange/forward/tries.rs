@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::route::Route;
 use super::{Answer, ForwardError, Forwarder, Why};
+use crate::backoff::Backoff;
 use crate::error::{Outcome, RetryAdvice};
-use crate::exchange::backoff::Backoff;
 use crate::exchange::memory::{self, Credit, Limit, Rule};
 use crate::exchange::mux::CallError;
 use crate::exchange::pool::fault_of;
