@@ -4,7 +4,7 @@
 //! replica, so callers must limit how often they do it. It uses the same scan as snapshots and does not block
 //! writes.
 //!
-//! There are two hashes. The ordered one, which every release knows, keeps all that is overwritten ahead of its
+//! There are two hashes. The ordered one keeps all that is overwritten ahead of its
 //! scan. The summed one adds up a hash of each record. It corrects the sum for such writes at every step, and so keeps
 //! nothing of them.
 //!
@@ -15,7 +15,6 @@ use std::num::Wrapping;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use borough_proto::format::Feature;
 use borough_proto::replicas::ContentHash;
 use borough_proto::wire;
 use openraft::EntryPayload;
@@ -135,6 +134,7 @@ impl Hashing {
     }
 }
 
+/// Only logs from before data format 4 have this marker.
 static ORDERED: LazyLock<Proposal> =
     LazyLock::new(|| proposal(&wire::ScrubMarker { marker: true, summed: false }));
 static SUMMED: LazyLock<Proposal> =
@@ -158,9 +158,8 @@ pub(crate) struct Scrub {
 }
 
 impl Scrub {
-    /// The marker for a cluster at this data format. It decides the hash, so that all replicas take the same one.
-    pub(crate) fn marker(format: u32) -> Proposal {
-        if Feature::SummedHashes.is_in(format) { SUMMED.clone() } else { ORDERED.clone() }
+    pub(crate) fn marker() -> Proposal {
+        SUMMED.clone()
     }
 
     /// Whether its hash is summed, if the entry is a marker.

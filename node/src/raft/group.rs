@@ -33,7 +33,6 @@ mod reads;
 mod seed;
 mod shortcuts;
 
-pub use borough_proto::membership::CAUGHT_UP_LAG_MAX;
 pub use members::CATCHING_UP;
 #[cfg(test)]
 pub(super) use reads::holds;

@@ -2,8 +2,8 @@
 //!
 //! A transfer has its own connection and a rate limit. Each chunk has a CRC-32 and is acknowledged, so an
 //! interrupted transfer resumes at the receiver's position. The receiver stages the data in a new generation
-//! of its space and installs it at the end. Chunks are compressed if the receiver says that it takes that, but the
-//! rate limit and the metrics count their bytes before compression.
+//! of its space and installs it at the end. Chunks are compressed, but the rate limit and the metrics count their
+//! bytes before compression.
 //!
 //! When a write overwrites a key that the scan has not reached, the old value is sent early instead of kept in
 //! memory. The receiver accepts keys in any order, so the scan rarely has to spill to disk.
@@ -240,11 +240,8 @@ impl SnapshotSender {
                 let sent = data.len() as u64;
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
-                let Payload { data, plain_bytes } = if first.takes_lz4 {
-                    crate::blocking::run(move || Payload::compressed(data)).await?
-                } else {
-                    Payload::plain(data)
-                };
+                let Payload { data, plain_bytes } =
+                    crate::blocking::run(move || Payload::compressed(data)).await?;
                 let crc32 = crc32fast::hash(&data);
                 let chunk =
                     wire::SnapshotChunk { header: None, sequence, crc32, data, end: ended, plain_bytes };

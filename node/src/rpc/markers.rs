@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::format::Feature;
 use borough_proto::{ReplicaId, wire};
 use tonic::{Request, Response, Status};
 
@@ -21,13 +20,10 @@ impl wire::markers_server::Markers for MarkersService {
     ) -> Result<Response<wire::AppendedMarker>, Status> {
         let (node, replica) = (&self.0, ReplicaId(request.into_inner().replica));
         let group = node.groups.replica(replica).ok_or_else(|| Status::not_found("no such replica"))?;
-        if !node.map.get().has(Feature::SummedHashes) {
-            return Err(Status::failed_precondition("this needs data format 4"));
-        }
         if node.disk.full.load(Ordering::Relaxed) {
             return Err(Status::resource_exhausted("the disk is full"));
         }
-        let index = Box::pin(compare::mark(node, &group)).await.map_err(Status::unavailable)?;
+        let index = Box::pin(compare::mark(&group)).await.map_err(Status::unavailable)?;
         Ok(Response::new(wire::AppendedMarker { index }))
     }
 }

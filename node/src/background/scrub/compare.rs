@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::format;
 use borough_proto::replicas::ContentHash;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
@@ -46,7 +45,7 @@ pub(super) async fn lead(node: &Node, schedule: &Schedule) {
         {
             continue;
         }
-        if let Err(error) = mark(node, &group).await {
+        if let Err(error) = mark(&group).await {
             tracing::warn!(group = %group.group, %error, "the scrub could not begin a comparison");
         } else if let Some(begun) = group.state.scrub.take() {
             hash(node, schedule, Arc::clone(&group), begun).await;
@@ -77,14 +76,14 @@ pub(super) async fn follow(node: &Node, schedule: &Schedule) {
 /// Callers take turns, and one that has waited reuses a marker that was proposed after it asked. A queue of markers would
 /// only delay other entries, because each one ends the batch that is being applied and cancels the previous hash. If a
 /// caller gives up before its marker is applied, the next caller proposes another.
-pub(crate) async fn mark(node: &Node, group: &Group) -> Result<u64, String> {
+pub(crate) async fn mark(group: &Group) -> Result<u64, String> {
     let asked = Instant::now();
     let appended = async {
         let mut last = group.state.scrub.appended.lock().await;
         if let Some((_, index)) = last.filter(|(proposed, _)| *proposed > asked) {
             return Ok(index);
         }
-        let (proposed, marker) = (Instant::now(), Scrub::marker(format::of(&node.map.get())));
+        let (proposed, marker) = (Instant::now(), Scrub::marker());
         let (index, _) = group.propose(marker).await.map_err(|error| error.to_string())?;
         *last = Some((proposed, index));
         Ok(index)

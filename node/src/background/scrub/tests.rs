@@ -78,7 +78,7 @@ async fn an_interrupted_pass_continues_and_the_next_one_is_whole() {
 #[tokio::test(start_paused = true)]
 async fn concurrent_callers_share_a_marker_but_never_an_earlier_one() {
     let alone = Alone::start(Duration::from_millis(1)).await;
-    let mark = || Box::pin(async { compare::mark(&alone.node, &alone.shard.group).await.unwrap() });
+    let mark = || Box::pin(async { compare::mark(&alone.shard.group).await.unwrap() });
     let earlier = mark().await;
 
     let shared = BTreeSet::from_iter(futures::future::join_all((0..100).map(|_| mark())).await);

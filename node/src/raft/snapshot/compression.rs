@@ -11,16 +11,12 @@ pub(in crate::raft) struct Payload {
 }
 
 impl Payload {
-    pub fn plain(data: Bytes) -> Self {
-        Self { data, plain_bytes: 0 }
-    }
-
     /// Leaves `plain` as it is unless that makes it smaller.
     pub fn compressed(plain: Bytes) -> Self {
         let data = lz4_flex::block::compress(&plain);
         match u32::try_from(plain.len()) {
             Ok(plain_bytes) if data.len() < plain.len() => Self { data: data.into(), plain_bytes },
-            Ok(_) | Err(_) => Self::plain(plain),
+            Ok(_) | Err(_) => Self { data: plain, plain_bytes: 0 },
         }
     }
 

@@ -55,12 +55,8 @@ impl ReplicaState {
     /// Keeps the log after `index` until [`Self::release_log`], while a snapshot at that index is sent.
     /// Otherwise the log could be purged during the transfer, and each following snapshot would be outdated
     /// on arrival too.
-    pub fn hold_log(&self, index: u64) -> u64 {
-        self.hold_log_for(index, None)
-    }
-
-    /// Like [`Self::hold_log`]. After the transfer, the hold lasts while the replica `to` is catching up.
-    pub(in crate::raft) fn hold_log_for(&self, index: u64, to: Option<ReplicaId>) -> u64 {
+    /// After the transfer, the hold lasts while the replica `to` is catching up.
+    pub fn hold_log(&self, index: u64, to: Option<ReplicaId>) -> u64 {
         let hold = self.next_hold.fetch_add(1, Ordering::Relaxed);
         let receiver = to.map(|to| Receiver { replica: to.get(), matched: 0, lag: u64::MAX });
         self.held.lock().insert(hold, Hold { index, until: None, receiver });
@@ -114,7 +110,7 @@ mod tests {
     async fn the_log_is_kept_for_as_long_as_the_receiver_of_a_snapshot_catches_up() {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let (state, to) = (&alone.shard.group.state, ReplicaId(2));
-        state.release_log(state.hold_log_for(7, Some(to)), true);
+        state.release_log(state.hold_log(7, Some(to)), true);
         state.owes(to, 1000);
         // It falls behind while it is throttled, then gains on the writes, and at last is slower than they are.
         for (matched, last) in

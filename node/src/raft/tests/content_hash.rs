@@ -1,6 +1,5 @@
 //! Equal replicas have equal hashes on every engine, and different replicas do not.
 
-use borough_proto::format;
 use borough_proto::replicas::ContentHash;
 
 use super::*;
@@ -132,14 +131,15 @@ fn hashing_can_be_cancelled() {
 }
 
 /// Hashes 2 MB at a marker, calling `meanwhile` with the step's number before each step. The overlay holds 100 kB.
-fn hash_at_marker(format: u32, meanwhile: impl Fn(&ReplicaState, u32)) -> Result<ContentHash, StoreError> {
+fn hash_at_marker(summed: bool, meanwhile: impl Fn(&ReplicaState, u32)) -> Result<ContentHash, StoreError> {
     let dir = tempfile::tempdir().unwrap();
     let (engine, wal) = (engine(None, dir.path()), open_wal(&dir.path().join("log")));
     let state = open_replica_with_overlay(1, &engine, &wal, 100_000).unwrap();
     for number in 0..2_000_u32 {
         write(&state, &(number * 2).to_be_bytes(), Some(&[7; 1000]));
     }
-    let marker = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(Scrub::marker(format)) };
+    let marker = if summed { Scrub::marker() } else { proposal(&wire::ScrubMarker { marker: true, summed }) };
+    let marker = Entry { log_id: log_id(1, 1), payload: EntryPayload::Normal(marker) };
     runtime().block_on(apply(&state, &[marker]));
     let (mut hashing, mut steps) = (state.scrub.take().unwrap(), 0);
     let hashed = loop {
@@ -170,11 +170,11 @@ fn writes_cannot_outrun_the_hash_at_a_marker() {
     };
     // Each of these replaces more than the overlay holds.
     let bursts = |state: &ReplicaState, step: u32| (0..5).for_each(|part| churn(state, step * 5 + part));
-    let at_rest = hash_at_marker(format::V4, |_, _| {}).unwrap();
-    assert_eq!(hash_at_marker(format::V4, churn).unwrap(), at_rest);
-    assert_eq!(hash_at_marker(format::V4, bursts).unwrap(), at_rest);
-    let ordered = hash_at_marker(format::V3, |_, _| {}).unwrap();
-    assert_eq!(hash_at_marker(format::V3, churn).unwrap(), ordered);
+    let at_rest = hash_at_marker(true, |_, _| {}).unwrap();
+    assert_eq!(hash_at_marker(true, churn).unwrap(), at_rest);
+    assert_eq!(hash_at_marker(true, bursts).unwrap(), at_rest);
+    let ordered = hash_at_marker(false, |_, _| {}).unwrap();
+    assert_eq!(hash_at_marker(false, churn).unwrap(), ordered);
     assert_eq!(ContentHash { hash: at_rest.hash.clone(), ..ordered }, at_rest);
 }
 

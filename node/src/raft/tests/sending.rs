@@ -56,7 +56,6 @@ struct Staged {
 struct Receiver {
     from: Arc<ReplicaState>,
     staged: Arc<Mutex<Staged>>,
-    takes_lz4: bool,
 }
 
 impl Receiver {
@@ -99,11 +98,11 @@ impl Raft for Receiver {
         &self,
         request: Request<Streaming<wire::SnapshotChunk>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
-        let (from, staged, takes_lz4) = (Arc::clone(&self.from), Arc::clone(&self.staged), self.takes_lz4);
+        let (from, staged) = (Arc::clone(&self.from), Arc::clone(&self.staged));
         let acks = request.into_inner().map(move |chunk| {
             let (chunk, mut staged) = (chunk?, staged.lock());
             match chunk.header {
-                Some(_) => Ok(wire::SnapshotAck { next: staged.next, takes_lz4, ..Default::default() }),
+                Some(_) => Ok(wire::SnapshotAck { next: staged.next, ..Default::default() }),
                 None => Self::take(&from, &mut staged, chunk),
             }
         });
@@ -121,15 +120,14 @@ impl AddressBook for At {
 
 #[test]
 fn a_snapshot_is_sent_while_writes_exceed_the_overlay() {
-    let sent = send(None, SMALL_OVERLAY_BYTES, false);
+    let sent = send(None, SMALL_OVERLAY_BYTES);
     assert!(!sent.spilled, "overwritten values are sent early");
-    assert!(sent.chunks.iter().all(|chunk| chunk.plain_bytes == 0), "an old receiver cannot decompress");
 }
 
 #[test]
 fn a_snapshot_is_sent_although_not_even_the_written_keys_fit_in_the_overlay() {
     for kind in [None, Some(EngineKind::Sled), Some(EngineKind::Fjall)] {
-        assert!(send(kind, 10_000, true).spilled, "{kind:?}");
+        assert!(send(kind, 10_000).spilled, "{kind:?}");
     }
 }
 
@@ -142,7 +140,7 @@ pub(super) struct Sent {
 }
 
 /// Also checks what arrives.
-pub(super) fn send(kind: Option<EngineKind>, overlay_bytes: u64, takes_lz4: bool) -> Sent {
+pub(super) fn send(kind: Option<EngineKind>, overlay_bytes: u64) -> Sent {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
         let (engine, wal) = (engine(kind, &dir.path().join("engine")), open_wal(&dir.path().join("log")));
@@ -150,7 +148,7 @@ pub(super) fn send(kind: Option<EngineKind>, overlay_bytes: u64, takes_lz4: bool
         write(&state, 0..DOCUMENTS, 1);
         let expected: BTreeMap<_, _> = bytes_of(&state).into_iter().collect();
         let staged = Arc::<Mutex<Staged>>::default();
-        let receiver = Receiver { from: Arc::clone(&state), staged: Arc::clone(&staged), takes_lz4 };
+        let receiver = Receiver { from: Arc::clone(&state), staged: Arc::clone(&staged) };
 
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();

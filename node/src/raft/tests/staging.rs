@@ -50,7 +50,7 @@ fn stage(sent: &Sent, held_bytes_max: usize) -> Staged {
 fn a_replica_that_is_copied_under_writes_arrives_whole_and_compressed() {
     // With the second, the scan spills.
     for overlay_bytes in [SMALL_OVERLAY_BYTES, 10_000] {
-        let sent = send(None, overlay_bytes, true);
+        let sent = send(None, overlay_bytes);
         let plain_bytes: usize = sent.expected.values().map(Bytes::len).sum();
         let sent_bytes: usize = sent.chunks.iter().map(|chunk| chunk.data.len()).sum();
         assert!(sent_bytes < plain_bytes / 4, "{sent_bytes} of {plain_bytes} bytes were sent");
@@ -64,7 +64,7 @@ fn a_replica_that_is_copied_under_writes_arrives_whole_and_compressed() {
 
 #[test]
 fn a_receiver_that_trusts_the_order_of_keys_is_caught() {
-    let sent = send(None, SMALL_OVERLAY_BYTES, true);
+    let sent = send(None, SMALL_OVERLAY_BYTES);
     PLANTED.set(Some(Defect::TrustKeyOrder));
     let staged = stage(&sent, LITTLE_BYTES);
     PLANTED.set(None);
