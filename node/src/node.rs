@@ -175,7 +175,6 @@ impl Node {
         }
         let _one_at_a_time = self.reconciling.lock().await;
         let me = self.node_id();
-        self.disk.engine.set_format(map.wire().format);
         self.groups.receiver.set_format(map.wire().format);
         self.share_engine_cache(map);
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();

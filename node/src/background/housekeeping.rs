@@ -92,7 +92,7 @@ pub async fn watch_failures(node: Arc<Node>) -> Result<(), String> {
     }
 }
 
-/// Reclaims the disk space of removed replicas and deleted documents.
+/// Reclaims the disk space of deleted documents.
 pub async fn reclaim(node: Arc<Node>) {
     let (mut ticks, mut shrinker) = (ticker(HOUSEKEEPING_EVERY), Shrinker::default());
     let rounds = async {
@@ -101,12 +101,9 @@ pub async fn reclaim(node: Arc<Node>) {
             if node.disk.dir.keeper().lacks_files() {
                 continue;
             }
-            let (groups, engine) = (Arc::clone(&node.groups), Arc::clone(&node.disk.engine));
+            let engine = Arc::clone(&node.disk.engine);
             let (full, keep_free) = (node.disk.full.load(Ordering::Relaxed), node.disk.reserve.bytes());
             let upkeep = move || {
-                if let Err(error) = groups.reclaim() {
-                    tracing::warn!(%error, "failed to reclaim the disk space of removed replicas");
-                }
                 if !full
                     && let Err(error) = engine.tidy(keep_free)
                     && !error.is_dropped()

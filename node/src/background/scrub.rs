@@ -59,12 +59,9 @@ async fn run_passes(node: &Node, schedule: &Schedule) {
     }
 }
 
-/// Verifies the files that all replicas share, and then the replicas in the order of their ids.
+/// Verifies the replicas in the order of their ids.
 async fn pass(node: &Node, schedule: &Schedule) {
     let (started, reached) = (Instant::now(), schedule.reached(node));
-    if reached.is_none() {
-        verify_engine(node, None).await;
-    }
     let mut replicas: Vec<_> = node.groups.all().iter().map(|group| group.replica).collect();
     replicas.retain(|&replica| Some(replica) >= reached);
     replicas.sort_unstable();
@@ -74,7 +71,7 @@ async fn pass(node: &Node, schedule: &Schedule) {
             schedule.note_reached(node, replica);
             recorded = Instant::now();
         }
-        verify_engine(node, Some(replica)).await;
+        verify_engine(node, replica).await;
         if let Some(group) = node.groups.replica(replica) {
             verify_log(node, &group).await;
         }
@@ -105,10 +102,9 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
     }
 }
 
-/// Verifies the files of one replica, or else those that all share.
-async fn verify_engine(node: &Node, replica: Option<ReplicaId>) {
+async fn verify_engine(node: &Node, replica: ReplicaId) {
     let engine = Arc::clone(&node.disk.engine);
-    let listing = crate::blocking::run(move || engine.verify_parts(&|part| part == replica));
+    let listing = crate::blocking::run(move || engine.verify(replica));
     let Ok(mut steps) = listing.await else { return };
     while let Some((rest, Err((space, error)))) =
         paced(node, steps, |steps| steps.next().transpose(), || false).await

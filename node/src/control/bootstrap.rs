@@ -148,7 +148,6 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
     if kept.cluster_id != cluster_id {
         return Err(exists(&kept.cluster_id));
     }
-    node.disk.engine.set_format(borough_proto::format::CURRENT);
     if let Some(meta) = node.meta() {
         node.finish_creating(&meta, NodeId(1)).await.map_err(Status::internal)?;
     } else {

@@ -9,6 +9,7 @@ use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::exchange::memory::MemoryBudget;
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
+use borough_storage::migrate;
 use futures::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -68,6 +69,8 @@ pub(super) async fn check(
             format!("node {} was removed from the cluster; start it with an empty directory", record.id);
         return Err(dir.error(detail).into());
     }
+    // Before the first write, so that the release which wrote the directory can still run from it.
+    migrate::check_room(&dir.path().join(ENGINE_DIR)).map_err(|error| dir.error(error.to_string()))?;
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
     let lineage = runs::next(dir, admitted, config.take_identity)?;
     super::security::check_exposure(config, &stored)?;
@@ -307,7 +310,10 @@ async fn recover_engine(
     let open = || {
         let (path, cache_bytes) = (path.clone(), config.effective_engine_cache_bytes());
         let sizes = config.buffers().fjall(config.cpus());
-        blocking(move || open_sized_engine(kind, &path, cache_bytes, SPACES_EXPECTED, sizes))
+        blocking(move || {
+            migrate::run(&path)?;
+            open_sized_engine(kind, &path, cache_bytes, SPACES_EXPECTED, sizes)
+        })
     };
     let opened = match open().await? {
         Err(error) if error.is_damage() => {
@@ -353,7 +359,6 @@ fn choose_engine(
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.
 pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result<(), RunError> {
     let fail = |detail: String| RunError::DataDir(node.disk.dir.error(detail));
-    node.disk.engine.set_format(node.map.get().wire().format);
     node.groups.receiver.set_format(node.map.get().wire().format);
     let logged = node.disk.wal.groups();
     // Finish interrupted removals.

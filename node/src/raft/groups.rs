@@ -475,14 +475,6 @@ impl Groups {
         self.engine.check()
     }
 
-    /// Reclaims the disk space of removed replicas. Blocks, possibly for minutes.
-    ///
-    /// # Errors
-    /// [`StoreError`] from the engine.
-    pub fn reclaim(&self) -> Result<(), StoreError> {
-        self.engine.reclaim()
-    }
-
     /// The first replica that stopped by itself, and why.
     pub fn failure(&self) -> Option<(GroupId, String)> {
         let failed = |group: Arc<Group>| {

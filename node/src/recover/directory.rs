@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
 use borough_proto::{ClusterMap, GroupId, ReplicaId};
+use borough_storage::migrate;
 
 use super::report::Report;
 use super::{Observer, Progress, ensure_supported};
@@ -163,8 +164,9 @@ impl Directory {
                 report.add_damage(&self.path, format!("{} has no valid engine marker", original.display()));
                 continue;
             };
-            let engine =
-                self.tolerate(store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED), report)?;
+            let opened = migrate::run(&copy)
+                .and_then(|()| store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED));
+            let engine = self.tolerate(opened, report)?;
             engines.extend(engine.map(|engine| (engine, copy)));
         }
         Ok(engines)

@@ -26,7 +26,7 @@ pub const LOCK: &str = "LOCK";
 pub(crate) const UNFINISHED: &str = "restoring.tmp";
 const COPY_BYTES: usize = 256 << 10;
 /// What an engine's copy leaves free, so that the node keeps running.
-const KEEP_FREE_BYTES: u64 = 64 << 20;
+pub(crate) const KEEP_FREE_BYTES: u64 = 64 << 20;
 const RETRY: Duration = Duration::from_secs(1);
 /// How long a loss is reported after its files were restored.
 const REPORTED_FOR: Duration = Duration::from_secs(3600);

@@ -11,6 +11,7 @@ pub mod fault;
 pub mod identity;
 #[doc(hidden)]
 pub mod keeper;
+pub mod migrate;
 #[doc(hidden)]
 pub mod pause;
 pub mod store;

@@ -12,11 +12,11 @@ use crate::store::{Engine, MemoryEngine, Space, SpaceId, StoreError, Verificatio
 
 const BYTES_PER_SECOND: usize = 1 << 20;
 
-/// Notes which parts are verified. Replica 1 takes long enough for the progress to be recorded.
+/// Notes which replicas are verified. Replica 1 takes long enough for the progress to be recorded.
 #[derive(Debug)]
 struct Noting {
     engine: MemoryEngine,
-    verified: Mutex<Vec<Option<u64>>>,
+    verified: Mutex<Vec<u64>>,
     at_second: CancellationToken,
 }
 
@@ -37,13 +37,12 @@ impl Engine for Noting {
         self.engine.disk_bytes()
     }
 
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
-        let part = [None, Some(1), Some(2)].into_iter().find(|part| wanted(part.map(ReplicaId))).unwrap();
-        self.verified.lock().push(part);
-        if part == Some(2) {
+    fn verify(&self, ReplicaId(replica): ReplicaId) -> Verification {
+        self.verified.lock().push(replica);
+        if replica == 2 {
             self.at_second.cancel();
         }
-        let seconds = if part == Some(1) { RECORD_EVERY.as_secs() as usize + 1 } else { 0 };
+        let seconds = if replica == 1 { RECORD_EVERY.as_secs() as usize + 1 } else { 0 };
         // The pacer waits for the bytes of a step after the next one.
         Box::new([seconds * BYTES_PER_SECOND, 0].into_iter().map(Ok))
     }
@@ -67,11 +66,11 @@ async fn an_interrupted_pass_continues_and_the_next_one_is_whole() {
     let verified = || std::mem::take(&mut *engine.verified.lock());
 
     assert!(engine.at_second.run_until_cancelled(after_a_start()).await.is_none());
-    assert_eq!(verified(), [None, Some(1), Some(2)]);
+    assert_eq!(verified(), [1, 2]);
     after_a_start().await;
-    assert_eq!(verified(), [Some(2)]);
+    assert_eq!(verified(), [2]);
     after_a_start().await;
-    assert_eq!(verified(), [None, Some(1), Some(2)]);
+    assert_eq!(verified(), [1, 2]);
     alone.end().await;
 }
 

@@ -91,10 +91,6 @@ impl Engine for BufferedEngine {
         self.inner.disk_bytes()
     }
 
-    fn reclaim(&self) -> Result<(), StoreError> {
-        self.inner.reclaim()
-    }
-
     fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
         for &id in spaces {
             let space = self.slots.enter(id).open();
@@ -118,10 +114,6 @@ impl Engine for BufferedEngine {
         self.inner.leftover()
     }
 
-    fn set_format(&self, format: u32) {
-        self.inner.set_format(format);
-    }
-
     fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
         self.inner.tidy(keep_free)
     }
@@ -130,12 +122,8 @@ impl Engine for BufferedEngine {
         self.inner.check()
     }
 
-    fn verify(&self) -> super::Verification {
-        self.inner.verify()
-    }
-
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> super::Verification {
-        self.inner.verify_parts(wanted)
+    fn verify(&self, replica: ReplicaId) -> super::Verification {
+        self.inner.verify(replica)
     }
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {

@@ -378,10 +378,6 @@ impl Engine for ConvertibleEngine {
         root.disk_bytes()
     }
 
-    fn reclaim(&self) -> Result<(), StoreError> {
-        self.engines().iter().try_for_each(|open| open.engine.reclaim())
-    }
-
     fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
         let mut fitted = true;
         for OpenEngine { kind, engine } in self.engines() {
@@ -438,10 +434,6 @@ impl Engine for ConvertibleEngine {
         Ok(None)
     }
 
-    fn set_format(&self, format: u32) {
-        self.engines().iter().for_each(|open| open.engine.set_format(format));
-    }
-
     fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
         self.engines().iter().try_for_each(|open| open.engine.tidy(keep_free))
     }
@@ -450,16 +442,12 @@ impl Engine for ConvertibleEngine {
         self.engines().iter().try_for_each(|open| open.engine.check())
     }
 
-    fn verify(&self) -> Verification {
-        self.verify_parts(&|_| true)
-    }
-
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
+    fn verify(&self, replica: ReplicaId) -> Verification {
         let mut steps = Vec::new();
         for OpenEngine { kind, engine } in self.engines() {
             let state = Arc::clone(&self.state);
             // Damage in a duplicate is not reported, or an intact replica would be replaced.
-            steps.push(engine.verify_parts(wanted).filter(move |step| match step {
+            steps.push(engine.verify(replica).filter(move |step| match step {
                 Ok(_) => true,
                 Err((id, _)) => !state.lock().is_duplicate(*id, kind),
             }));

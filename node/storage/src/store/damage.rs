@@ -26,7 +26,7 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
 
 /// Whether an engine's I/O error indicates corruption. Truncated or missing files do; a full or failing disk
 /// does not.
-pub(super) fn is_damage(error: &io::Error) -> bool {
+pub(crate) fn is_damage(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
     matches!(error.kind(), UnexpectedEof | NotFound | InvalidData)
 }

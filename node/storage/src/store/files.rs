@@ -14,12 +14,12 @@ use crate::keeper::entries;
 pub(super) const TRASH_PREFIX: &str = "trash-";
 const ASIDE_PREFIX: &str = "damaged-";
 
-pub(super) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
+pub(crate) fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> StoreError {
     move |source| StoreError::Io { operation, path: path.to_owned(), source }
 }
 
 /// Makes names that were created, renamed or removed in `path` durable (I3).
-pub(super) fn sync_dir(path: &Path) -> Result<(), StoreError> {
+pub(crate) fn sync_dir(path: &Path) -> Result<(), StoreError> {
     File::open(path).and_then(|dir| dir.sync_all()).map_err(failed("sync directory", path))
 }
 
@@ -65,7 +65,7 @@ pub(super) fn list_spaces(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
 
 /// Removes a directory, if it exists, so that a crash leaves it either intact or gone. It is renamed first,
 /// and [`empty_trash`] removes anything left under the new name.
-pub(super) fn remove_dir(parent: &Path, name: &str) -> Result<(), StoreError> {
+pub(crate) fn remove_dir(parent: &Path, name: &str) -> Result<(), StoreError> {
     static NEXT: AtomicU64 = AtomicU64::new(0);
     let path = parent.join(name);
     let trash = loop {
@@ -135,7 +135,7 @@ fn remove_prefixed(dir: &Path, prefix: &str) -> Result<(), StoreError> {
 }
 
 /// The disk space allocated to everything under `path`, in bytes. Files deleted during the walk are skipped.
-pub(super) fn allocated_bytes(path: &Path) -> Result<u64, StoreError> {
+pub(crate) fn allocated_bytes(path: &Path) -> Result<u64, StoreError> {
     const STAT_BLOCK_BYTES: u64 = 512;
     let gone = |e: &io::Error| e.kind() == io::ErrorKind::NotFound;
     let metadata = match fs::symlink_metadata(path) {

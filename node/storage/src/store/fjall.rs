@@ -4,43 +4,34 @@
 //! flushed (I2). So a flush, a compaction, damage or a removal concerns one replica alone. `pool` runs their background
 //! work and limits their memory.
 //!
-//! Below data format 4 all spaces share one fjall database, which earlier releases can open: `shared`. From then on,
-//! `space` moves them out of it one at a time. A space's own tree, once it exists, overrides its part of the database.
-//!
 //! With 256 spaces, a fjall keyspace for each took seven times the memory of a tree for each, and eight times
 //! as long to open. One keyspace for all wrote half as much again.
 //!
 //! Large values stay in the tables. Keeping 10 kB values in separate files wrote less than a third as much,
 //! but took 30% more space. The scrub and `shrink` would also have to learn about those files.
-//!
-//! In the shared database, freeing space compacts all replicas at once, which can halt the node's writes.
-//! Damage to that database can also pause all replicas.
 
-mod manifest;
-mod pool;
-mod shared;
+pub(crate) mod gaps;
+pub(crate) mod manifest;
+pub(crate) mod pool;
 mod shrink;
 mod space;
-mod tables;
+pub(crate) mod tables;
 #[cfg(test)]
 mod tests;
-mod tree;
+pub(crate) mod tree;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::{fmt, fs, io};
 
 use borough_proto::ReplicaId;
-use borough_proto::format::Feature;
 
-use self::pool::{BlockCache, Workers};
-use self::shared::SharedEngine;
+use self::pool::Workers;
 use self::space::FjallSpace;
 use self::tree::Tree;
 use super::damage::{catch_panic, is_damage};
-use super::files::{allocated_bytes, failed, parse_space, remove_dir, sync_dir};
-use super::purge::not_yet;
+use super::files::{allocated_bytes, create_dir, empty_trash, failed, parse_space, remove_dir, sync_dir};
 use super::slots::Slots;
 use super::{Engine, Pace, Space, SpaceId, StoreError, Verification, unsynced};
 use crate::config::FjallSizes;
@@ -50,13 +41,12 @@ use crate::keeper::{Keeper, Part, entries};
 const TREE_SUFFIX: &str = ".tree";
 /// Marks a complete and durable copy of a directory, which takes the original's place.
 const COMPLETE_SUFFIX: &str = ".new";
+/// The directory of the database that all spaces shared below data format 4. `migrate` replaces it with trees.
+pub(crate) const DATABASE: &str = "db";
 
 /// fjall's trees, in a directory of their own.
 pub struct FjallEngine {
     dir: PathBuf,
-    shared: SharedEngine,
-    /// Whether new spaces go into the shared database, and those in it stay there.
-    shares: AtomicBool,
     slots: Slots<FjallSpace>,
     workers: Arc<Workers>,
 }
@@ -71,36 +61,25 @@ impl FjallEngine {
     /// Opens the engine in `parent`, with a block cache of `cache_bytes` for all spaces together.
     ///
     /// # Errors
-    /// [`StoreError::Damaged`] if files that all spaces share are corrupt, in which case all are lost.
+    /// [`StoreError`] if the directory cannot be used, or still has a shared database.
     pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
         Self::open_sized(parent, cache_bytes, FjallSizes::STANDARD)
     }
 
     pub(super) fn open_sized(parent: &Path, cache_bytes: u64, sizes: FjallSizes) -> Result<Self, StoreError> {
-        let cache = BlockCache::new(cache_bytes);
-        let shared = SharedEngine::open(parent, &cache)?;
-        let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
-        for id in entries(parent).filter_map(copied).collect::<Vec<_>>() {
-            use_complete_copy(parent, &tree_name(id))?;
+        if parent.join(DATABASE).exists() || complete_copy(parent, DATABASE).exists() {
+            let detail = format!("{} has a shared database, which must be migrated first", parent.display());
+            return Err(StoreError::Engine { operation: "open engine", space: "any".to_owned(), detail });
         }
-        let (trees, in_database) = (list_trees(parent)?, shared.spaces()?);
-        for &id in in_database.iter().filter(|id| trees.contains(id)) {
-            // A move was interrupted at its end, perhaps before the tree's name was durable.
-            sync_dir(parent)?;
-            shared.discard(id)?;
-        }
-        Ok(Self {
-            dir: parent.to_owned(),
-            shared,
-            shares: AtomicBool::new(trees.is_empty() && !in_database.is_empty()),
-            slots: Slots::default(),
-            workers: Arc::new(Workers::new(parent, cache, sizes)),
-        })
+        create_dir(parent)?;
+        finish_interrupted(parent)?;
+        let workers = Arc::new(Workers::new(parent, cache_bytes, sizes));
+        Ok(Self { dir: parent.to_owned(), slots: Slots::default(), workers })
     }
 
     /// The trees of the open spaces.
     fn trees(&self) -> Vec<Arc<Tree>> {
-        self.slots.all().iter().filter_map(|space| space.tree().cloned()).collect()
+        self.slots.all().iter().map(|space| Arc::clone(&space.tree)).collect()
     }
 
     fn room(&self, keep_free: u64) -> u64 {
@@ -114,24 +93,15 @@ impl Engine for FjallEngine {
         if let Some(space) = slot.open() {
             return Ok(space);
         }
-        let dir = self.dir.join(tree_name(id));
-        let is_shared = !dir.try_exists().map_err(failed("examine", &dir))?
-            && (self.shares.load(Ordering::Relaxed) || self.shared.spaces()?.contains(&id));
-        let space = Arc::new(if is_shared {
-            FjallSpace::shared(id, self.shared.open_space(id)?, &self.workers)
-        } else {
-            let tree = unsynced::rewrite_subdirectory_if_marked(&dir)
-                .and_then(|()| Tree::open(id, &self.workers.pool));
-            FjallSpace::own(unsynced::mark_on_failure(&self.dir, tree)?, &self.workers)
-        });
+        let tree = unsynced::rewrite_subdirectory_if_marked(&self.dir.join(tree_name(id)))
+            .and_then(|()| Tree::open(id, &self.workers.pool));
+        let space = Arc::new(FjallSpace::new(unsynced::mark_on_failure(&self.dir, tree)?, &self.workers));
         slot.set(Arc::clone(&space));
         Ok(space)
     }
 
     fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-        // In this order, a space that moves meanwhile is not missed.
-        let mut spaces = self.shared.spaces()?;
-        spaces.extend(list_trees(&self.dir)?);
+        let mut spaces = list_trees(&self.dir)?;
         spaces.extend(self.trees().iter().map(|tree| tree.id));
         spaces.sort_unstable();
         spaces.dedup();
@@ -140,28 +110,15 @@ impl Engine for FjallEngine {
 
     fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
         let mut slot = self.slots.enter(id);
-        if let Some(tree) = slot.take().as_deref().and_then(FjallSpace::tree) {
-            tree.close();
+        if let Some(space) = slot.take() {
+            space.tree.close();
         }
-        // The database first, or a crash could bring back its older copy.
-        if self.shares.load(Ordering::Relaxed) {
-            self.shared.drop_space(id)
-        } else {
-            self.shared.discard(id)
-        }?;
         remove_dir(&self.dir, &(tree_name(id) + COMPLETE_SUFFIX))?;
         remove_dir(&self.dir, &tree_name(id))
     }
 
     fn disk_bytes(&self) -> Result<u64, StoreError> {
         allocated_bytes(&self.dir)
-    }
-
-    fn reclaim(&self) -> Result<(), StoreError> {
-        if !self.shares.load(Ordering::Relaxed) {
-            self.shared.leave_garbage();
-        }
-        self.shared.reclaim()
     }
 
     fn shrink(&self, spaces: &[SpaceId], keep_free: u64, urgent: bool) -> Result<bool, StoreError> {
@@ -177,59 +134,35 @@ impl Engine for FjallEngine {
                 shrunk => shrunk?,
             };
         }
-        if trees.is_empty() || trees.len() < spaces.len() {
-            fitted &= self.shared.shrink(spaces, keep_free, urgent)?;
-        }
         Ok(fitted)
     }
 
     fn purge(&self, id: SpaceId, keep_free: u64, pace: &Arc<Pace>) -> Result<bool, StoreError> {
         let tree = self.trees().into_iter().find(|tree| tree.id == id);
-        // The shared database and its journal are not purged, but deleted once `tidy` has moved all spaces out.
-        let tree = tree.ok_or_else(|| not_yet(id, "it has not moved into files of its own yet"))?;
+        let tree = tree.ok_or_else(|| StoreError::Dropped { operation: "purge", space: id.to_string() })?;
         tree.purge(self.room(keep_free), pace).map(|()| true)
-    }
-
-    fn leftover(&self) -> Result<Option<String>, StoreError> {
-        self.shared.leftover()
-    }
-
-    fn set_format(&self, format: u32) {
-        let shares =
-            !Feature::ReplicaTrees.is_in(format) && list_trees(&self.dir).unwrap_or_default().is_empty();
-        self.shares.store(shares, Ordering::Relaxed);
     }
 
     fn tidy(&self, keep_free: u64) -> Result<(), StoreError> {
         let room =
             || self.room(keep_free).saturating_sub(self.workers.pool.held_bytes.load(Ordering::Relaxed));
-        if !self.shares.load(Ordering::Relaxed) {
-            self.move_one(&room)?;
-        }
         let due =
             self.trees().into_iter().find(|tree| tree.is_full_of_tombstones() && tree.table_bytes() < room());
         due.map_or(Ok(()), |tree| tree.rewrite())
     }
 
     fn check(&self) -> Result<(), StoreError> {
-        self.trees().iter().try_for_each(|tree| tree.check())?;
-        self.shared.check()
+        self.trees().iter().try_for_each(|tree| tree.check())
     }
 
-    fn verify(&self) -> Verification {
-        self.verify_parts(&|_| true)
-    }
-
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
+    fn verify(&self, replica: ReplicaId) -> Verification {
         let trees: Vec<_> =
-            self.trees().iter().filter(|tree| wanted(Some(tree.id.replica))).map(Arc::downgrade).collect();
-        Box::new(self.shared.verify_parts(wanted).chain(trees.into_iter().flat_map(tree::verify)))
+            self.trees().iter().filter(|tree| tree.id.replica == replica).map(Arc::downgrade).collect();
+        Box::new(trees.into_iter().flat_map(tree::verify))
     }
 
     fn damaged(&self) -> Vec<(SpaceId, StoreError)> {
-        let mut damaged = self.shared.damaged();
-        damaged.extend(self.trees().iter().filter_map(|tree| Some((tree.id, tree.damage()?))));
-        damaged
+        self.trees().iter().filter_map(|tree| Some((tree.id, tree.damage()?))).collect()
     }
 
     fn restore_files(&self, keeper: &Arc<Keeper>) -> bool {
@@ -240,12 +173,11 @@ impl Engine for FjallEngine {
             lost.extend(tree.lost_files());
             lost.len() > before
         });
-        let restore = || {
+        keeper.restore(Part::Engine, &lost, || {
             // One that does not fit must not hold up the others, which free their old files.
             let results: Vec<_> = trees.iter().map(|tree| tree.restore()).collect();
-            results.into_iter().collect::<Result<(), String>>()
-        };
-        (lost.is_empty() || keeper.restore(Part::Engine, &lost, restore)) && self.shared.restore_files(keeper)
+            results.into_iter().collect()
+        })
     }
 
     fn takes_long_batches(&self) -> bool {
@@ -261,7 +193,7 @@ fn parse_tree(name: &str) -> Option<SpaceId> {
     parse_space(name.strip_suffix(TREE_SUFFIX)?)
 }
 
-fn list_trees(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
+pub(crate) fn list_trees(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
     let mut trees = Vec::new();
     for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
         trees.extend(entry.map_err(failed("list", dir))?.file_name().to_str().and_then(parse_tree));
@@ -269,13 +201,21 @@ fn list_trees(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
     Ok(trees)
 }
 
+/// Finishes the removals and the replacements of trees that a crash has interrupted, and deletes incomplete copies.
+pub(crate) fn finish_interrupted(dir: &Path) -> Result<(), StoreError> {
+    empty_trash(dir)?;
+    let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
+    let copies: Vec<_> = entries(dir).filter_map(copied).collect();
+    copies.into_iter().try_for_each(|id| use_complete_copy(dir, &tree_name(id)))
+}
+
 /// Where a copy of the directory `name` goes once it is complete and durable.
-fn complete_copy(parent: &Path, name: &str) -> PathBuf {
+pub(crate) fn complete_copy(parent: &Path, name: &str) -> PathBuf {
     parent.join(format!("{name}{COMPLETE_SUFFIX}"))
 }
 
 /// Puts the complete copy of the directory `name` in its place, if there is one.
-fn use_complete_copy(parent: &Path, name: &str) -> Result<(), StoreError> {
+pub(crate) fn use_complete_copy(parent: &Path, name: &str) -> Result<(), StoreError> {
     let copy = complete_copy(parent, name);
     if !copy.exists() {
         return Ok(());
@@ -286,7 +226,7 @@ fn use_complete_copy(parent: &Path, name: &str) -> Result<(), StoreError> {
     sync_dir(parent)
 }
 
-enum Fault {
+pub(crate) enum Fault {
     Fjall(fjall::Error),
     Damaged(String),
 }
@@ -315,7 +255,7 @@ impl From<String> for Fault {
     }
 }
 
-fn run<T>(
+pub(crate) fn run<T>(
     operation: &'static str,
     space: &dyn fmt::Display,
     dir: &Path,

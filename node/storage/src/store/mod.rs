@@ -8,9 +8,9 @@
 
 mod buffer;
 mod convert;
-mod damage;
-mod files;
-mod fjall;
+pub(crate) mod damage;
+pub(crate) mod files;
+pub(crate) mod fjall;
 mod memory;
 mod open;
 mod pace;
@@ -20,9 +20,9 @@ mod slots;
 pub mod snapshot;
 mod sorted;
 #[cfg(test)]
-mod tests;
-mod unsynced;
-mod value;
+pub(crate) mod tests;
+pub(crate) mod unsynced;
+pub(crate) mod value;
 mod watched;
 
 use std::collections::HashMap;
@@ -181,7 +181,7 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// [`StoreError`] when the directory cannot be read.
     fn spaces(&self) -> Result<Vec<SpaceId>, StoreError>;
 
-    /// Removes a space, if it exists. Its disk space is freed immediately or by [`Self::reclaim`].
+    /// Removes a space, if it exists. This frees its disk space.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be removed.
@@ -192,15 +192,6 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// # Errors
     /// [`StoreError`] when the directory cannot be read.
     fn disk_bytes(&self) -> Result<u64, StoreError>;
-
-    /// Frees the disk space that removed spaces still use, if that is worth the cost. Blocks, possibly for as
-    /// long as it takes to rewrite all other spaces, which stay usable meanwhile.
-    ///
-    /// # Errors
-    /// [`StoreError`] when files cannot be written; nothing is lost.
-    fn reclaim(&self) -> Result<(), StoreError> {
-        Ok(())
-    }
 
     /// Frees the disk space of keys that were removed from `spaces`, where that is worth the cost. If it is `urgent`,
     /// a small gain is. Blocks while it copies the remaining data, which stays usable and leaves `keep_free` bytes of
@@ -232,12 +223,8 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(None)
     }
 
-    /// Tells the engine the cluster's data format. Below 4, it writes only files that earlier releases can open.
-    /// Without this call, a directory keeps its layout, and a new one gets the newest.
-    fn set_format(&self, _format: u32) {}
-
-    /// Does one step of the upkeep that the engine finds due by itself, such as moving a space to the layout of the
-    /// data format. Blocks while it copies one space, which stays usable, and leaves `keep_free` bytes of the disk free.
+    /// Does one step of the upkeep that the engine finds due by itself, such as rewriting a space that is full of
+    /// tombstones. Blocks while it copies one space, which stays usable, and leaves `keep_free` bytes of the disk free.
     ///
     /// # Errors
     /// [`StoreError`] when files cannot be written; nothing is lost.
@@ -253,15 +240,16 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
         Ok(())
     }
 
-    /// Verifies the checksums of the engine's files, reading past all caches. Each step blocks briefly.
-    fn verify(&self) -> Verification {
+    /// Verifies the checksums of a replica's files, reading past all caches. Each step blocks briefly.
+    fn verify(&self, _replica: ReplicaId) -> Verification {
         Box::new(std::iter::empty())
     }
 
-    /// Like [`Self::verify`], for the files of the `wanted` replicas. `None` stands for the files that all share.
-    #[doc(hidden)]
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> Verification {
-        if wanted(None) { self.verify() } else { Box::new(std::iter::empty()) }
+    /// [`Self::verify`] for replicas that each have one space.
+    #[cfg(test)]
+    fn verify_all(&self) -> Verification {
+        let steps: Vec<_> = self.spaces().unwrap().iter().map(|id| self.verify(id.replica)).collect();
+        Box::new(steps.into_iter().flatten())
     }
 
     /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.

@@ -159,13 +159,9 @@ impl Engine for SledEngine {
         self.clear_rewrites().map(|()| None)
     }
 
-    fn verify(&self) -> super::Verification {
-        self.verify_parts(&|_| true)
-    }
-
-    fn verify_parts(&self, wanted: &dyn Fn(Option<ReplicaId>) -> bool) -> super::Verification {
+    fn verify(&self, replica: ReplicaId) -> super::Verification {
         // A directory that cannot be listed fails every other use of the engine too.
-        let spaces = self.spaces().unwrap_or_default().into_iter().filter(|id| wanted(Some(id.replica)));
+        let spaces = self.spaces().unwrap_or_default().into_iter().filter(|id| id.replica == replica);
         let open: Vec<_> = spaces.filter_map(|id| self.slots.enter(id).open()).collect();
         let open: Vec<_> = open.iter().map(Arc::downgrade).collect();
         Box::new(open.into_iter().flat_map(verify::segments))

@@ -1,7 +1,7 @@
 //! The suite that every engine must pass, and engine-specific tests.
 
 mod buffer;
-pub(super) mod damage;
+pub(crate) mod damage;
 mod lost_files;
 mod point_in_time;
 mod purge;
@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use borough_proto::ReplicaId;
-use borough_proto::format::{V3, V4};
 use bytes::Bytes;
 use tempfile::TempDir;
 
@@ -34,8 +33,6 @@ pub(super) enum Kind {
     Disk(EngineKind),
     BufferedMemory,
     BufferedDisk(EngineKind),
-    /// fjall below data format 4.
-    SharedFjall,
 }
 
 /// An engine in a directory of its own, which can be closed and opened again.
@@ -60,7 +57,6 @@ impl Fixture {
         self.engine = Some(match self.kind {
             Kind::Memory => memory,
             Kind::Disk(kind) => open(kind, self.dir.path()).unwrap(),
-            Kind::SharedFjall => open_at(V3, EngineKind::Fjall, self.dir.path()).unwrap(),
             Kind::BufferedMemory => buffered(memory),
             Kind::BufferedDisk(kind) => buffered(open(kind, self.dir.path()).unwrap()),
         });
@@ -100,11 +96,7 @@ fn open(kind: EngineKind, dir: &Path) -> Result<Arc<dyn Engine>, StoreError> {
     open_engine(kind, dir, CACHE_BYTES, 4)
 }
 
-fn open_at(format: u32, kind: EngineKind, dir: &Path) -> Result<Arc<dyn Engine>, StoreError> {
-    open(kind, dir).inspect(|engine| engine.set_format(format))
-}
-
-pub(super) fn id(replica: u64, generation: u64) -> SpaceId {
+pub(crate) fn id(replica: u64, generation: u64) -> SpaceId {
     SpaceId { replica: ReplicaId(replica), generation }
 }
 
@@ -112,7 +104,7 @@ pub(super) fn bytes(text: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(text.as_ref())
 }
 
-pub(super) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> (Bytes, Option<Bytes>) {
+pub(crate) fn put(key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> (Bytes, Option<Bytes>) {
     (bytes(key), Some(bytes(value)))
 }
 
@@ -120,7 +112,7 @@ pub(super) fn removal(key: impl AsRef<[u8]>) -> (Bytes, Option<Bytes>) {
     (bytes(key), None)
 }
 
-pub(super) fn batch(changes: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Batch {
+pub(crate) fn batch(changes: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) -> Batch {
     Batch { changes: changes.into_iter().collect() }
 }
 
@@ -132,12 +124,12 @@ pub(super) fn sorted(records: impl IntoIterator<Item = (Bytes, Option<Bytes>)>) 
 
 const ALL: KeyRange = (Bound::Unbounded, Bound::Unbounded);
 
-pub(super) fn content(space: &dyn Space) -> Result<BTreeMap<Bytes, Bytes>, StoreError> {
+pub(crate) fn content(space: &dyn Space) -> Result<BTreeMap<Bytes, Bytes>, StoreError> {
     space.scan(ALL, false).collect()
 }
 
 /// Incompressible, and different for each seed.
-pub(super) fn noise(seed: u64, length: usize) -> Bytes {
+pub(crate) fn noise(seed: u64, length: usize) -> Bytes {
     let mut state = seed.wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let next = || {
         state ^= state << 13;
@@ -159,9 +151,6 @@ macro_rules! suite {
         mod fjall {
             use crate::config::EngineKind::Fjall;
             $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::Disk(Fjall))); })*
-        }
-        mod shared_fjall {
-            $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::SharedFjall)); })*
         }
         mod buffered_memory {
             $(#[test] fn $test() { super::$test(super::Fixture::new(super::Kind::BufferedMemory)); })*
@@ -363,14 +352,8 @@ fn dropped_space_gives_its_bytes_back(fixture: Fixture) {
     assert!(full > empty + (15 << 20), "{empty} → {full}");
     engine.drop_space(id(2, 0)).unwrap();
     engine.drop_space(id(2, 0)).unwrap();
-    engine.reclaim().unwrap();
     let after = engine.disk_bytes().unwrap();
-    let allowed = match fixture.kind {
-        // Journals are kept until they reach their size limit.
-        Kind::SharedFjall => full * 3 / 4 + (64 << 20),
-        Kind::Memory | Kind::BufferedMemory | Kind::Disk(_) | Kind::BufferedDisk(_) => empty + (1 << 20),
-    };
-    assert!(after <= allowed, "{empty} → {full} → {after}");
+    assert!(after <= empty + (1 << 20), "{empty} → {full} → {after}");
     assert_eq!(engine.spaces().unwrap(), [id(1, 0)]);
     assert!(dropped.get(b"0-0").is_err(), "a handle of a dropped space is dead");
     assert!(dropped.apply(batch([put("a", "b")])).is_err());
@@ -637,22 +620,4 @@ fn directory_of_another_engine_is_refused() {
     let foreign = tempfile::tempdir().unwrap();
     std::fs::write(foreign.path().join("data"), "x").unwrap();
     assert!(open(EngineKind::Sled, foreign.path()).is_err());
-}
-
-#[test]
-fn fjall_recovers_from_a_crash_during_creation() {
-    let dir = tempfile::tempdir().unwrap();
-    let begin = |left: &[&str]| {
-        for name in left {
-            let path = dir.path().join("db").join(name);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, []).unwrap();
-        }
-        let engine = open_at(V3, EngineKind::Fjall, dir.path()).unwrap();
-        engine.open_space(id(1, 0)).unwrap().apply(batch([put("a", "b")])).unwrap();
-        engine.drop_space(id(1, 0)).unwrap();
-    };
-    begin(&[]);
-    begin(&["lock", "0.jnl"]);
-    begin(&["0.jnl", "version"]);
 }

@@ -32,7 +32,7 @@ pub(super) fn mark_parent_on_failure<T>(part: &Path, result: Result<T, StoreErro
 }
 
 /// Creates the marker in `engine` if `result` is a failed write or sync.
-pub(super) fn mark_on_failure<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
+pub(crate) fn mark_on_failure<T>(engine: &Path, result: Result<T, StoreError>) -> Result<T, StoreError> {
     result.inspect_err(|error| mark_for(engine, error))
 }
 
@@ -50,7 +50,7 @@ pub(super) fn mark_for(engine: &Path, failure: &StoreError) {
 ///
 /// # Errors
 /// [`StoreError::Io`] when a file cannot be read, written or synced; the marker stays.
-pub(super) fn rewrite_if_marked(engine: &Path) -> Result<(), StoreError> {
+pub(crate) fn rewrite_if_marked(engine: &Path) -> Result<(), StoreError> {
     let marker = engine.join(MARKER);
     if !marker.exists() {
         return Ok(());
@@ -84,7 +84,7 @@ fn rewrite_below(dir: &Path) -> Result<(), StoreError> {
     sync_dir(dir)
 }
 
-pub(super) fn rewrite(path: &Path) -> io::Result<()> {
+fn rewrite(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let mut buffer = vec![0; CHUNK_BYTES];
     let mut end = 0;

@@ -3,14 +3,14 @@
 //! The checksum also covers the key, so a value that turns up under the wrong key is detected (I10).
 
 /// The payload is the value.
-pub(super) const WHOLE: u8 = 1;
+pub(crate) const WHOLE: u8 = 1;
 /// The payload is a [`Manifest`], and the value is stored in chunks.
 pub(super) const CHUNKED: u8 = 2;
 
 const HEADER_BYTES: usize = 5;
 
 /// Frames `payload` for storing under `key`.
-pub(super) fn encode(format: u8, key: &[u8], payload: &[u8]) -> Vec<u8> {
+pub(crate) fn encode(format: u8, key: &[u8], payload: &[u8]) -> Vec<u8> {
     let mut stored = Vec::with_capacity(HEADER_BYTES + payload.len());
     stored.push(format);
     stored.extend_from_slice(&checksum(format, key, payload).to_le_bytes());
@@ -31,7 +31,7 @@ pub(super) fn decode<'a>(key: &[u8], stored: &'a [u8]) -> Result<(u8, &'a [u8]),
 }
 
 /// Returns the payload of a value that must not be chunked.
-pub(super) fn decode_whole<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], String> {
+pub(crate) fn decode_whole<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], String> {
     match decode(key, stored)? {
         (WHOLE, payload) => Ok(payload),
         (other, _) => Err(format!("value format {other} is unknown")),

@@ -74,10 +74,6 @@ fn flip(path: &Path, bytes: &[u8]) -> Result<usize> {
     if path.is_dir() {
         return std::fs::read_dir(path)?.map(|entry| flip(&entry?.path(), bytes)).sum();
     }
-    // fjall truncates a damaged journal, and the log then replays its writes.
-    if path.extension().is_some_and(|extension| extension == "jnl") {
-        return Ok(0);
-    }
     let Ok(content) = std::fs::read(path) else { return Ok(0) };
     let mut flips = 0;
     for at in places(&content, bytes) {

@@ -20,7 +20,7 @@ const NEXT: &str = "current.new";
 
 /// A table as its list names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Listed {
+pub(crate) struct Listed {
     pub id: u64,
     pub checksum: u128,
 }
@@ -93,7 +93,7 @@ pub(super) fn is_at(keyspace: &Path, version: u64) -> bool {
 ///
 /// # Errors
 /// Any I/O error, such as `NotFound` if the list is missing.
-pub(super) fn damage(keyspace: &Path) -> io::Result<Option<String>> {
+pub(crate) fn damage(keyspace: &Path) -> io::Result<Option<String>> {
     let current = match fs::read(keyspace.join(CURRENT)) {
         Ok(current) => current,
         // The keyspace's creation was interrupted.

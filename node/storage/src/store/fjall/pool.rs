@@ -25,18 +25,13 @@ const FLUSH_POLL: Duration = Duration::from_millis(2);
 /// How soon a thread looks again at work whose tree was busy.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The one cache of both layouts. What is open keeps it, so it is freed with the last space.
-#[derive(Clone)]
-pub(super) struct BlockCache {
+/// The one cache of all trees. What is open keeps it, so it is freed with the last space.
+pub(crate) struct BlockCache {
     bytes: u64,
-    kept: Arc<Mutex<Weak<Cache>>>,
+    kept: Mutex<Weak<Cache>>,
 }
 
 impl BlockCache {
-    pub fn new(bytes: u64) -> Self {
-        Self { bytes, kept: Arc::default() }
-    }
-
     pub fn get(&self) -> Arc<Cache> {
         let mut kept = self.kept.lock();
         let cache = kept.upgrade().unwrap_or_else(|| Arc::new(Cache::with_capacity_bytes(self.bytes)));
@@ -45,7 +40,7 @@ impl BlockCache {
     }
 }
 
-pub(super) struct Pool {
+pub(crate) struct Pool {
     /// The engine's directory.
     pub dir: PathBuf,
     pub cache: BlockCache,
@@ -74,7 +69,7 @@ pub(super) struct Pool {
 }
 
 /// Disk space that is set aside until this is dropped.
-pub(super) struct Claim<'a>(&'a Pool, u64);
+pub(crate) struct Claim<'a>(&'a Pool, u64);
 
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
@@ -83,15 +78,15 @@ impl Drop for Claim<'_> {
 }
 
 /// The pool's threads, which end once this is dropped.
-pub(super) struct Workers {
+pub(crate) struct Workers {
     pub pool: Arc<Pool>,
 }
 
 impl Workers {
-    pub fn new(dir: &Path, cache: BlockCache, sizes: FjallSizes) -> Self {
+    pub fn new(dir: &Path, cache_bytes: u64, sizes: FjallSizes) -> Self {
         let pool = Pool {
             dir: dir.to_owned(),
-            cache,
+            cache: BlockCache { bytes: cache_bytes, kept: Mutex::default() },
             sizes,
             lacks_disk: AtomicBool::new(false),
             claimed_bytes: AtomicU64::new(0),

@@ -9,20 +9,13 @@ use lsm_tree::{AbstractTree, AnyTree, Guard as _, InternalValue, SeqNo, TableId}
 
 use super::Fault;
 use super::tables::{self, Replacement};
+use super::tree::Tree;
 use crate::store::StoreError;
 
 /// A copy must be expected to free one in this many bytes or entries.
 const GAIN_ONE_OF: u64 = 10;
 /// Room for a table's index and filter, and for the new table list.
 const TABLE_EXTRA_BYTES: u64 = 1 << 20;
-
-/// The owner of a tree.
-pub(super) trait Shrinkable {
-    fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError>;
-
-    /// Makes the tombstones of the values that were left out durable, and then replaces the tables.
-    fn install(&self, copies: Vec<Replacement>) -> Result<(), StoreError>;
-}
 
 /// Whether a compaction would free noticeable space. `None` if the live data does not fit into `room`.
 pub(super) fn compaction_gains(tree: &AnyTree, room: u64) -> Result<Option<bool>, Fault> {
@@ -40,7 +33,7 @@ pub(super) fn compaction_gains(tree: &AnyTree, room: u64) -> Result<Option<bool>
 }
 
 /// Replaces as many tables at once as there is room for, the smallest copies first. Returns false if some did not fit.
-pub(super) fn table_by_table(owner: &impl Shrinkable, room: &dyn Fn() -> u64) -> Result<bool, StoreError> {
+pub(super) fn table_by_table(owner: &Tree, room: &dyn Fn() -> u64) -> Result<bool, StoreError> {
     let mut due = Vec::new();
     for (_, table) in owner.with_tree(|tree| Ok(tables::listed(tree)))? {
         let needed = owner.with_tree(|tree| shrunk_bytes(tree, table.id))?;

@@ -1,4 +1,4 @@
-//! Verifies and copies the single tables of a tree, in either layout.
+//! Verifies and copies the single tables of a tree.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -19,8 +19,8 @@ const STEP_BYTES: usize = 256 << 10;
 const END_BYTES: usize = 64 << 10;
 
 /// A durable copy of a table. It lies beside the tables, under a new id.
-pub(super) struct Replacement {
-    pub old: Listed,
+pub(crate) struct Replacement {
+    old: Listed,
     new: Listed,
     file: Unlisted,
 }
@@ -40,7 +40,7 @@ fn entry(table: &Table) -> Listed {
 }
 
 /// Newest level first.
-pub(super) fn listed(tree: &AnyTree) -> Vec<(PathBuf, Listed)> {
+pub(crate) fn listed(tree: &AnyTree) -> Vec<(PathBuf, Listed)> {
     tree.current_version().iter_tables().map(|table| (table.path.to_path_buf(), entry(table))).collect()
 }
 
@@ -53,12 +53,12 @@ pub(super) fn prefetch_ends(dir: &Path) {
 }
 
 /// `None` once a compaction has replaced it.
-pub(super) fn find(tree: &AnyTree, id: TableId) -> Option<Table> {
+pub(crate) fn find(tree: &AnyTree, id: TableId) -> Option<Table> {
     tree.current_version().iter_tables().find(|table| table.id() == id).cloned()
 }
 
 /// Writes a replacement for `table` with these of its entries.
-pub(super) fn write(
+pub(crate) fn write(
     tree: &AnyTree,
     table: &Table,
     entries: impl Iterator<Item = Result<InternalValue, Fault>>,
@@ -83,17 +83,17 @@ pub(super) fn write(
 }
 
 /// Atomically puts the copies into the table list of the tree in `dir`, which nothing may write until it is reopened.
-pub(super) fn list(dir: &Path, mut copies: Vec<Replacement>) -> Result<(), StoreError> {
+pub(crate) fn list(dir: &Path, mut copies: Vec<Replacement>) -> Result<(), StoreError> {
     copies.iter_mut().for_each(|copy| copy.file.0 = None);
     manifest::replace(dir, copies.iter().map(|copy| (copy.old, copy.new)))
 }
 
-/// Verifies tables against the whole-file checksums in their list, which fjall itself never checks. `blame` names the
-/// space that a bad table concerns, or none if the table is no longer in use. Other errors concern `space`.
-pub(super) fn verify<F: Fn(Listed) -> Option<SpaceId>>(
+/// Verifies a space's tables against the whole-file checksums in their list, which fjall itself never checks. Damage
+/// counts only if the table `is_needed` when it is found.
+pub(super) fn verify<F: Fn(Listed) -> bool>(
     tables: Vec<(PathBuf, Listed)>,
     space: SpaceId,
-    blame: F,
+    is_needed: F,
 ) -> impl Iterator<Item = Result<usize, (SpaceId, StoreError)>> {
     let steps = tables.into_iter().flat_map(|table| {
         let listed = table.1;
@@ -101,15 +101,14 @@ pub(super) fn verify<F: Fn(Listed) -> Option<SpaceId>>(
     });
     steps.filter_map(move |(table, step)| match step {
         Err(StoreError::Damaged { detail, .. }) => {
-            let space = blame(table)?;
-            Some(Err((space, StoreError::Damaged { space: space.to_string(), detail })))
+            is_needed(table).then(|| Err((space, StoreError::Damaged { space: space.to_string(), detail })))
         }
         step => Some(step.map_err(|error| (space, error))),
     })
 }
 
 /// Reads a table in steps. The last one fails if the table is damaged or missing.
-pub(super) fn read((path, listed): (PathBuf, Listed)) -> impl Iterator<Item = Result<usize, StoreError>> {
+pub(crate) fn read((path, listed): (PathBuf, Listed)) -> impl Iterator<Item = Result<usize, StoreError>> {
     let (mut opened, mut hasher, mut offset) = (Some(File::open(&path)), Xxh3::new(), 0);
     std::iter::from_fn(move || {
         let mut chunk = Vec::with_capacity(STEP_BYTES);

@@ -1,11 +1,8 @@
-//! Trees of their own: their compactions and memory, and the move out of the shared database.
+//! Trees of their own: their compactions and memory.
 
-use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
 use std::thread;
 use std::time::{Duration, Instant};
-
-use borough_proto::format::{V3, V4};
 
 use super::*;
 use crate::store::tests::damage::flip;
@@ -87,7 +84,7 @@ fn shrinking_needs_room_for_only_one_table() {
     let engine = open(dir.path());
     let found = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
     assert!(found.into_values().eq((0..3600).filter(is_kept).map(|n| noise(n, 3000))));
-    assert!(engine.verify().all(|step| step.is_ok()));
+    assert!(engine.verify_all().all(|step| step.is_ok()));
 }
 
 #[test]
@@ -103,7 +100,7 @@ fn ingested_tables_are_compressed_and_not_rewritten() {
     }
     assert!(tree(&engine, 1).table_bytes() < 500_000, "{}", tree(&engine, 1).table_bytes());
     assert_eq!(content(&*space).unwrap().len(), 2000);
-    assert!(engine.verify().all(|step| step.is_ok()));
+    assert!(engine.verify_all().all(|step| step.is_ok()));
 }
 
 #[test]
@@ -255,7 +252,6 @@ fn compactions_do_not_count_on_the_same_free_space() {
 
 #[test]
 fn a_removal_ends_a_compaction_and_frees_the_cache_with_the_last_tree() {
-    use crate::store::fjall::shrink::Shrinkable as _;
     use lsm_tree::AbstractTree as _;
     let dir = tempfile::tempdir().unwrap();
     let engine = open(dir.path());
@@ -282,69 +278,4 @@ fn a_tree_without_its_table_list_is_damaged_and_not_empty() {
     fill(&*open(dir.path()).open_space(id(1, 0)).unwrap(), 0..10, 10);
     fs::remove_file(dir.path().join("r1-g0.tree/current")).unwrap();
     assert!(open(dir.path()).open_space(id(1, 0)).unwrap_err().is_damage());
-}
-
-/// A directory as earlier releases leave it.
-fn shared(dir: &Path, keys: u64) -> FjallEngine {
-    let engine = open(dir);
-    engine.set_format(V3);
-    (1..=2).for_each(|replica| fill(&*engine.open_space(id(replica, 0)).unwrap(), 0..keys, 1000));
-    engine
-}
-
-#[test]
-fn spaces_leave_the_shared_database_only_at_format_4_and_while_in_use() {
-    let dir = tempfile::tempdir().unwrap();
-    drop(shared(dir.path(), 3000));
-    let engine = open(dir.path());
-    let spaces = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
-    engine.tidy(0).unwrap();
-    engine.set_format(V4);
-    assert!(engine.tidy(u64::MAX).is_err(), "there is no room");
-    assert_eq!(list_trees(dir.path()).unwrap(), []);
-    drop((spaces, engine));
-
-    let engine = open(dir.path());
-    engine.set_format(V4);
-    let [busy, read, empty] = [1, 2, 3].map(|replica| engine.open_space(id(replica, 0)).unwrap());
-    let (mut expected, mut scan) = (content(&*busy).unwrap(), read.scan((Unbounded, Unbounded), true));
-    scan.next().unwrap().unwrap();
-    thread::scope(|scope| {
-        let moving = scope.spawn(|| (0..3).for_each(|_| engine.tidy(0).unwrap()));
-        for round in (0..).take_while(|_| !moving.is_finished()) {
-            let changes = [put(key(round * 7 % 3000), key(round)), removal(key(round * 11 % 3000))];
-            for (key, value) in changes.clone() {
-                expected.remove(&key);
-                expected.extend(value.map(|value| (key, value)));
-            }
-            busy.apply(batch(changes.clone())).unwrap();
-            assert_eq!(busy.get(&changes[0].0).unwrap().as_ref(), expected.get(&changes[0].0));
-            thread::sleep(Duration::from_micros(200));
-        }
-    });
-    assert!(scan.map(|found| found.unwrap().1).eq((0..2999).rev().map(|n| noise(n, 1000))));
-    assert!(!dir.path().join("db").exists());
-    drop((busy, read, empty, engine));
-
-    let engine = open(dir.path());
-    assert_eq!(engine.spaces().unwrap(), [id(1, 0), id(2, 0), id(3, 0)]);
-    let found: BTreeMap<_, _> = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
-    assert!(found == expected);
-}
-
-#[test]
-fn an_interrupted_move_counts_only_if_its_copy_was_complete() {
-    for (name, keys) in [("trash-copy-r1-g0.tree", 5), ("r1-g0.tree.new", 7), ("r1-g0.tree", 7)] {
-        let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        drop(shared(dir.path(), 5));
-        fill(&*open(other.path()).open_space(id(1, 0)).unwrap(), 0..7, 10);
-        fs::rename(other.path().join("r1-g0.tree"), dir.path().join(name)).unwrap();
-        let engine = open(dir.path());
-        let found =
-            [1, 2].map(|replica| content(&*engine.open_space(id(replica, 0)).unwrap()).unwrap().len());
-        assert_eq!(found, [keys, 5], "{name}");
-        engine.drop_space(id(1, 0)).unwrap();
-        drop(engine);
-        assert_eq!(open(dir.path()).spaces().unwrap(), [id(2, 0)], "{name}");
-    }
 }

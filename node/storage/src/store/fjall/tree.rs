@@ -12,6 +12,7 @@ mod ingest;
 mod purge;
 
 use std::fmt;
+use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -26,7 +27,7 @@ use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
 use self::compact::{CompactionControl, Debt};
 use self::copy::Files;
-pub(super) use self::copy::page;
+use super::gaps::{self, Gap};
 use super::pool::Pool;
 use super::{Fault, manifest, run, tables, tree_name};
 use crate::keeper::entries;
@@ -37,7 +38,7 @@ use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_r
 /// Reads see the newest value of a key, and compactions keep no other.
 const NEWEST: SeqNo = SeqNo::MAX;
 
-pub(super) struct Tree {
+pub(crate) struct Tree {
     pub id: SpaceId,
     pool: Arc<Pool>,
     /// `None` once it is closed.
@@ -53,6 +54,7 @@ pub(super) struct Tree {
     pub due_since: AtomicU64,
     debt: Mutex<Debt>,
     damage: OnceLock<String>,
+    gaps: Vec<Gap>,
     control: CompactionControl,
 }
 
@@ -123,6 +125,7 @@ impl Tree {
     fn open_in(dir: &Path, id: SpaceId, pool: &Arc<Pool>) -> Result<Arc<Self>, StoreError> {
         let control = CompactionControl::default();
         let open = Open::new(id, dir, pool, &control)?;
+        let gaps = run("open", &id, dir, || gaps::load(&open.tree))?;
         let tree = Arc::new(Self {
             id,
             pool: Arc::clone(pool),
@@ -134,7 +137,8 @@ impl Tree {
             active_bytes: AtomicU64::new(0),
             due_since: AtomicU64::new(0),
             debt: Mutex::default(),
-            damage: OnceLock::new(),
+            damage: if gaps.is_empty() { OnceLock::new() } else { OnceLock::from(gaps::LOST.to_owned()) },
+            gaps,
             control,
         });
         pool.add(&tree)?;
@@ -215,6 +219,10 @@ impl Tree {
         Some(StoreError::Damaged { space: self.id.to_string(), detail })
     }
 
+    fn gap_error(&self) -> StoreError {
+        StoreError::Damaged { space: self.id.to_string(), detail: gaps::LOST.to_owned() }
+    }
+
     /// Fails if the tree has, unless restoring its files or setting its replica aside will end that.
     pub fn check(&self) -> Result<(), StoreError> {
         let is_final = self.failure("check").is_some() && self.lost_files().is_empty();
@@ -279,17 +287,28 @@ fn stored(key: &[u8]) -> Vec<u8> {
 
 impl Space for Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if self.gaps.iter().any(|gap| gap.contains(key)) {
+            return Err(self.gap_error());
+        }
         self.read("get", |open| {
             let Some(found) = open.tree.get(stored(key), NEWEST)? else { return Ok(None) };
             Ok(Some(Bytes::copy_from_slice(value::decode_whole(key, &found)?)))
         })
     }
 
-    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+    fn scan(&self, mut range: KeyRange, reverse: bool) -> Scan<'_> {
+        if !is_empty_range(&range) && gaps::cut(&self.gaps, &mut range, reverse) {
+            // What is left of the range has no gap.
+            return Box::new(self.scan(range, reverse).chain([Err(self.gap_error())]));
+        }
         if is_empty_range(&range) {
             return Box::new(std::iter::empty());
         }
-        let bounds = (range.0.map(|key| stored(&key)), range.1.map(|key| stored(&key)));
+        let high = match range.1 {
+            Bound::Unbounded => Bound::Excluded(gaps::KEY.to_vec()),
+            high => high.map(|key| stored(&key)),
+        };
+        let bounds = (range.0.map(|key| stored(&key)), high);
         let mut cursor =
             match self.read("scan", |open| Ok(open.tree.range::<Vec<u8>, _>(bounds, NEWEST, None))) {
                 Ok(cursor) => Some(cursor),
@@ -329,11 +348,11 @@ impl Space for Tree {
 pub(super) fn verify(tree: Weak<Tree>) -> impl Iterator<Item = Result<usize, (SpaceId, StoreError)>> {
     let listed = |tree: &Tree| tree.read("verify", |open| Ok(tables::listed(&open.tree))).unwrap_or_default();
     let all = tree.upgrade().map(|tree| (listed(&tree), tree.id));
-    let blame = move |table: manifest::Listed| {
-        let tree = tree.upgrade()?;
+    let is_needed = move |table: manifest::Listed| {
+        let Some(tree) = tree.upgrade() else { return false };
         // A lost table is restored whole.
         let is_restored = !tree.lost_files().is_empty() && tree.pool.keeper.get().is_some();
-        (!is_restored && listed(&tree).iter().any(|(_, listed)| *listed == table)).then_some(tree.id)
+        !is_restored && listed(&tree).iter().any(|(_, listed)| *listed == table)
     };
-    all.map(|(all, id)| tables::verify(all, id, blame)).into_iter().flatten()
+    all.map(|(all, id)| tables::verify(all, id, is_needed)).into_iter().flatten()
 }

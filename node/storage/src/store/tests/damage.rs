@@ -100,18 +100,11 @@ fn flipped_byte_in_sled_is_refused_or_harmless() {
 
 #[test]
 fn flipped_byte_in_fjall_is_named_as_damage_or_harmless() {
-    flipped_bytes_in_fjall(Kind::Disk(EngineKind::Fjall));
-    flipped_bytes_in_fjall(Kind::SharedFjall);
-}
-
-fn flipped_bytes_in_fjall(kind: Kind) {
-    let mut fixture = Fixture::new(kind);
+    let mut fixture = Fixture::new(Kind::Disk(EngineKind::Fjall));
     let expected = filled(&mut fixture);
     fixture.engine = None;
-    // Skip the journals, where fjall truncates corruption.
-    let is_journal = |path: &Path| path.extension().is_some_and(|extension| extension == "jnl");
     let mut refused = 0;
-    for file in files(fixture.dir.path()).into_iter().filter(|path| !is_journal(path)) {
+    for file in files(fixture.dir.path()) {
         let whole = fs::read(&file).unwrap();
         let step = whole.len().div_ceil(24).max(1);
         for at in (0..whole.len()).step_by(step) {
@@ -177,7 +170,7 @@ fn sled_data_older_than_its_checkpoint_is_refused() {
 }
 
 /// Flips a bit wherever a file of the engine holds the start of `value`, except in fjall's journals.
-pub(in crate::store) fn flip(dir: &Path, value: &[u8]) {
+pub(crate) fn flip(dir: &Path, value: &[u8]) {
     use std::os::unix::fs::FileExt as _;
     let mut flips = 0;
     for path in files(dir).iter().filter(|path| path.extension().is_none_or(|extension| extension != "jnl")) {
@@ -202,10 +195,8 @@ fn damaged_while_open(kind: Kind) -> Fixture {
         }
         space.flush().unwrap();
     }
-    // This makes fjall's shared database write a table.
-    fixture.engine().reclaim().unwrap();
     assert_eq!(content(&*fixture.engine().open_space(id(2, 0)).unwrap()).unwrap().len(), 200);
-    let bytes: usize = fixture.engine().verify().map(Result::unwrap).sum();
+    let bytes: usize = fixture.engine().verify_all().map(Result::unwrap).sum();
     assert!(bytes > 3 * 200 * 3000, "{kind:?}: only {bytes} bytes were verified");
     flip(fixture.dir.path(), &value(2, 100));
     fixture
@@ -213,9 +204,9 @@ fn damaged_while_open(kind: Kind) -> Fixture {
 
 #[test]
 fn verification_reads_past_the_cache_and_names_the_space() {
-    for kind in [Kind::Disk(EngineKind::Sled), Kind::Disk(EngineKind::Fjall), Kind::SharedFjall] {
+    for kind in [Kind::Disk(EngineKind::Sled), Kind::Disk(EngineKind::Fjall)] {
         let fixture = damaged_while_open(kind);
-        let found: Vec<_> = fixture.engine().verify().filter_map(Result::err).collect();
+        let found: Vec<_> = fixture.engine().verify_all().filter_map(Result::err).collect();
         assert!(
             matches!(found[..], [(space, StoreError::Damaged { .. })] if space == id(2, 0)),
             "{kind:?}: {found:?}"
@@ -227,10 +218,8 @@ fn verification_reads_past_the_cache_and_names_the_space() {
 fn verification_of_a_replica_reads_only_its_files() {
     for kind in [EngineKind::Sled, EngineKind::Fjall] {
         let fixture = damaged_while_open(Kind::Disk(kind));
-        let verify = |part| fixture.engine().verify_parts(&|other| other == part).collect::<Vec<_>>();
-        assert!(verify(None).is_empty(), "{kind:?}");
         for replica in 1..=3 {
-            let steps = verify(Some(id(replica, 0).replica));
+            let steps: Vec<_> = fixture.engine().verify(id(replica, 0).replica).collect();
             assert!(!steps.is_empty(), "{kind:?}");
             assert_eq!(steps.iter().any(Result::is_err), replica == 2, "{kind:?}");
         }
@@ -251,7 +240,7 @@ fn verification_finds_nothing_during_writes_and_after_restarts() {
                     }
                 });
                 while !writer.is_finished() {
-                    fixture.engine().verify().collect::<Result<Vec<_>, _>>().unwrap();
+                    fixture.engine().verify_all().collect::<Result<Vec<_>, _>>().unwrap();
                 }
             });
             drop(space);
@@ -279,11 +268,11 @@ fn verification_of_sled_finds_a_zeroed_sector_anywhere_in_a_segment() {
         let at = oldest + from;
         file.write_all_at(&vec![0; bytes], at as u64).unwrap();
         assert!(
-            fixture.engine().verify().any(|step| step.is_err_and(|(_, error)| error.is_damage())),
+            fixture.engine().verify_all().any(|step| step.is_err_and(|(_, error)| error.is_damage())),
             "{from}"
         );
         file.write_all_at(&whole[at..at + bytes], at as u64).unwrap();
-        assert!(fixture.engine().verify().all(|step| step.is_ok()));
+        assert!(fixture.engine().verify_all().all(|step| step.is_ok()));
     }
 }
 

@@ -9,25 +9,20 @@ use crate::identity::DataDir;
 use crate::keeper::entries;
 use crate::store::MARKER;
 
-/// Each engine, at the data formats that give it different layouts.
-const KINDS: [(EngineKind, u32); 3] =
-    [(EngineKind::Sled, V4), (EngineKind::Fjall, V4), (EngineKind::Fjall, V3)];
-
-/// An engine in a data directory, with keys in its tables and in its journal.
+/// An engine in a data directory, with keys from two flushes.
 struct Running {
     engine: Arc<dyn Engine>,
     dir: DataDir,
 }
 
 impl Running {
-    fn start((kind, format): (EngineKind, u32), root: &Path) -> Self {
+    fn start(kind: EngineKind, root: &Path) -> Self {
         let dir = DataDir::open(root).unwrap();
-        let engine = open_at(format, kind, &root.join("engine")).unwrap();
+        let engine = open(kind, &root.join("engine")).unwrap();
         dir.keeper().keep(&root.join("engine").join(MARKER));
         let running = Self { engine, dir };
-        running.write("in a table");
-        running.engine.reclaim().unwrap();
-        running.write("in the journal");
+        running.write("first");
+        running.write("second");
         running.restore();
         assert_eq!(running.dir.keeper().report(), None);
         running
@@ -71,7 +66,7 @@ fn keys(kind: EngineKind, root: &Path) -> usize {
 
 #[test]
 fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
-    for (kind, replaces) in KINDS.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
+    for (kind, replaces) in EngineKind::ALL.into_iter().flat_map(|kind| [(kind, false), (kind, true)]) {
         for victim in 0.. {
             let temp = tempfile::tempdir().unwrap();
             let running = Running::start(kind, temp.path());
@@ -86,31 +81,18 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
             }
             println!("{kind:?}: {}, replaced: {replaces}", path.display());
             running.write("before it is noticed");
-            assert!(running.engine.verify().all(|step| step.is_ok()), "the scrub sets nothing aside");
+            assert!(running.engine.verify_all().all(|step| step.is_ok()), "the scrub sets nothing aside");
             running.restore();
             running.write("afterwards");
             drop(running);
-            assert_eq!(keys(kind.0, temp.path()), 4);
+            assert_eq!(keys(kind, temp.path()), 4);
         }
     }
 }
 
 #[test]
-fn fjall_is_restored_when_its_background_work_meets_the_loss_first() {
-    let temp = tempfile::tempdir().unwrap();
-    let running = Running::start((EngineKind::Fjall, V3), temp.path());
-    remove(|| fs::remove_dir_all(temp.path().join("engine/db/keyspaces")));
-    // This flushes the memtable.
-    running.engine.shrink(&[], 0, true).unwrap();
-    assert!(running.dir.keeper().report().unwrap().restored);
-    running.write("afterwards");
-    drop(running);
-    assert_eq!(keys(EngineKind::Fjall, temp.path()), 3);
-}
-
-#[test]
 fn rewrites_compactions_and_removals_are_no_loss() {
-    for kind in KINDS {
+    for kind in EngineKind::ALL {
         let temp = tempfile::tempdir().unwrap();
         let (running, stop) = (Running::start(kind, temp.path()), AtomicBool::new(false));
         thread::scope(|scope| {
@@ -129,7 +111,6 @@ fn rewrites_compactions_and_removals_are_no_loss() {
                 space.flush().unwrap();
                 assert!(running.engine.shrink(&[id(2, generation)], 0, true).unwrap());
                 running.engine.drop_space(id(2, generation)).unwrap();
-                running.engine.reclaim().unwrap();
             }
         });
         assert_eq!(running.dir.keeper().report(), None, "{kind:?}");

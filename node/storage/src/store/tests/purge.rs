@@ -196,18 +196,6 @@ fn a_cancelled_purge_abandons_its_rewrite_and_leaves_no_copy() {
 }
 
 #[test]
-fn a_purge_waits_until_the_shared_database_is_gone() {
-    let fixture = Fixture::new(Kind::SharedFjall);
-    fill(&*fixture.space());
-    erase(&*fixture.space());
-    assert!(purge(&fixture).is_err() && fixture.engine().leftover().unwrap().is_some());
-    fixture.engine().set_format(V4);
-    fixture.engine().tidy(0).unwrap();
-    assert!(purge(&fixture).unwrap());
-    assert_purged(&fixture);
-}
-
-#[test]
 fn a_purge_waits_for_a_conversion() {
     let (fixture, root) = (Fixture::new(Kind::Disk(EngineKind::Sled)), tempfile::tempdir().unwrap());
     let engines = fixture.engine.clone().unwrap().convertible().unwrap();

@@ -1,11 +1,8 @@
 //! What the removal of a space does to the others, and to the files.
 
-use std::collections::BTreeSet;
-
 use super::*;
 use crate::store::unsynced;
 
-const LONG: u64 = 24_000;
 const VALUE_BYTES: usize = 4_000;
 
 fn fill(space: &dyn Space, documents: u64) {
@@ -14,82 +11,6 @@ fn fill(space: &dyn Space, documents: u64) {
         space.apply(batch((from..until).map(|n| put(format!("{n:08}"), noise(n, VALUE_BYTES))))).unwrap();
     }
     space.flush().unwrap();
-}
-
-/// The tables of fjall's database, which never change and whose names are not used again.
-fn tables(dir: &Path) -> BTreeSet<std::path::PathBuf> {
-    let mut found = BTreeSet::new();
-    let mut below = vec![dir.to_owned()];
-    while let Some(dir) = below.pop() {
-        for entry in std::fs::read_dir(dir).unwrap() {
-            let path = entry.unwrap().path();
-            if path.is_dir() {
-                below.push(path);
-            } else if path.parent().unwrap().ends_with("tables") {
-                found.insert(path);
-            }
-        }
-    }
-    found
-}
-
-/// A database of a hundred gigabytes must not be rewritten for each replica that moves away.
-#[test]
-fn fjall_does_not_compact_for_a_small_dropped_space() {
-    let fixture = Fixture::new(Kind::SharedFjall);
-    let engine = fixture.engine();
-    let (short, long) = (engine.open_space(id(1, 0)).unwrap(), engine.open_space(id(2, 0)).unwrap());
-    fill(&*short, 10);
-    fill(&*long, LONG);
-    // Let fjall's own background work finish first.
-    engine.drop_space(id(3, 0)).unwrap();
-    engine.reclaim().unwrap();
-    let settled = |before: &mut BTreeSet<_>| {
-        let now = tables(fixture.dir.path());
-        now == std::mem::replace(before, now.clone())
-    };
-    let mut before = BTreeSet::new();
-    while !settled(&mut before) {
-        thread::sleep(std::time::Duration::from_millis(500));
-    }
-    assert!(before.len() > 1, "{before:?}");
-
-    engine.drop_space(id(1, 0)).unwrap();
-    engine.reclaim().unwrap();
-    let after = tables(fixture.dir.path());
-    assert!(after.is_superset(&before), "{before:?} became {after:?}");
-    // Its tombstones are in a table of their own, and hide its keys in the other space's tables.
-    let again = engine.open_space(id(1, 0)).unwrap();
-    assert_eq!(content(&*again).unwrap().len(), 0);
-
-    // The other space is nearly the whole database.
-    let full = engine.disk_bytes().unwrap();
-    let last = engine.open_space(id(4, 0)).unwrap();
-    fill(&*last, 10);
-    engine.drop_space(id(2, 0)).unwrap();
-    engine.reclaim().unwrap();
-    let left: u64 = tables(fixture.dir.path()).iter().map(|table| table.metadata().unwrap().len()).sum();
-    assert!(left < 1 << 20, "{full} → {left}");
-    assert_eq!(content(&*last).unwrap().len(), 10);
-}
-
-/// fjall's journal may still hold data that its tables have dropped, and a replica reuses generation 1 after
-/// a restart.
-#[test]
-fn what_fjall_has_dropped_does_not_come_back() {
-    for reclaimed in [false, true] {
-        let mut fixture = Fixture::new(Kind::SharedFjall);
-        fill(&*fixture.engine().open_space(id(1, 0)).unwrap(), 10);
-        fill(&*fixture.engine().open_space(id(1, 1)).unwrap(), LONG);
-        fixture.engine().drop_space(id(1, 1)).unwrap();
-        if reclaimed {
-            fixture.engine().reclaim().unwrap();
-        }
-        fixture.reopen();
-        let again = fixture.engine().open_space(id(1, 1)).unwrap();
-        assert_eq!(content(&*again).unwrap().len(), 0, "reclaimed: {reclaimed}");
-        assert_eq!(content(&*fixture.space()).unwrap().len(), 10, "reclaimed: {reclaimed}");
-    }
 }
 
 /// A flush for a log purge can race with a removal. That is not a disk failure, so the next start must not
@@ -122,9 +43,7 @@ fn a_scan_that_outlives_its_space_reports_the_removal() {
 
 #[test]
 fn shrinking_frees_the_space_of_removed_keys_and_keeps_concurrent_writes() {
-    for kind in
-        [Kind::BufferedDisk(EngineKind::Sled), Kind::BufferedDisk(EngineKind::Fjall), Kind::SharedFjall]
-    {
+    for kind in [Kind::BufferedDisk(EngineKind::Sled), Kind::BufferedDisk(EngineKind::Fjall)] {
         let mut fixture = Fixture::new(kind);
         let key = |n: u64| format!("{n:08}");
         let (engine, mut written) = (fixture.engine(), 0);
@@ -151,7 +70,6 @@ fn shrinking_frees_the_space_of_removed_keys_and_keeps_concurrent_writes() {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(60);
         while engine.disk_bytes().unwrap() + (20 << 20) > before {
             assert!(std::time::Instant::now() < deadline, "{kind:?}: {:?} of {before}", engine.disk_bytes());
-            engine.reclaim().unwrap();
             thread::sleep(std::time::Duration::from_millis(10));
         }
         drop(space);

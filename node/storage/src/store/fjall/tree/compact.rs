@@ -16,9 +16,8 @@ use lsm_tree::{AbstractTree, AnyTree, TableId};
 use super::purge::PurgePacer;
 use super::{NEWEST, Open, Tree};
 use crate::config::FjallSizes;
-use crate::store::fjall::shrink::{self, Shrinkable};
 use crate::store::fjall::tables::{self, Replacement};
-use crate::store::fjall::{Fault, manifest};
+use crate::store::fjall::{Fault, manifest, shrink};
 use crate::store::{Space as _, StoreError};
 
 /// How many flushed memtables are merged at once. Hashed keys make each overlap nearly all other tables, so smaller
@@ -294,10 +293,9 @@ impl Tree {
         });
         self.failure("compact").is_none() && removed.unwrap_or(false)
     }
-}
 
-impl Shrinkable for Tree {
-    fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError> {
+    /// Runs `work` as the tree's one compaction.
+    pub fn with_tree<T>(&self, work: impl FnOnce(&AnyTree) -> Result<T, Fault>) -> Result<T, StoreError> {
         let _compacting = self.compacting.lock();
         let dropped = || {
             let error = || StoreError::Dropped { operation: "compact", space: self.id.to_string() };
@@ -318,7 +316,8 @@ impl Shrinkable for Tree {
         })
     }
 
-    fn install(&self, copies: Vec<Replacement>) -> Result<(), StoreError> {
+    /// Makes the tombstones of the values that were left out durable, and then replaces the tables.
+    pub fn install(&self, copies: Vec<Replacement>) -> Result<(), StoreError> {
         // This leaves little to flush while writes wait.
         self.write_memtable()?;
         let _excluded = self.exclude_writes();

@@ -19,6 +19,7 @@ use super::{Open, Tree};
 use crate::keeper::{FileId, FixedFiles, Part, ensure_room, is_gone};
 use crate::store::damage::catch_panic;
 use crate::store::files::{TRASH_PREFIX, create_dir, failed, remove_dir};
+use crate::store::fjall::gaps::{self, Gap};
 use crate::store::fjall::pool::Pool;
 use crate::store::fjall::{complete_copy, manifest, tree_name, use_complete_copy};
 use crate::store::{Batch, Space, SpaceId, StoreError};
@@ -70,10 +71,7 @@ impl Files {
 }
 
 /// The next keys and values after the key `after`, which it advances. Empty at the end.
-pub(in crate::store::fjall) fn page(
-    space: &dyn Space,
-    after: &mut Bound<Bytes>,
-) -> Result<Batch, StoreError> {
+fn page(space: &dyn Space, after: &mut Bound<Bytes>) -> Result<Batch, StoreError> {
     let (mut page, mut bytes) = (Batch::default(), 0);
     for entry in space.scan((after.clone(), Bound::Unbounded), false) {
         let (key, value) = entry?;
@@ -122,9 +120,21 @@ impl Tree {
         if self.lost_files().is_empty() { Ok(()) } else { Err(self.refused("the copy has lost files")) }
     }
 
-    /// Turns a finished copy into the space's tree. If that fails, so has the tree, and the next start decides.
-    pub fn put_in_place(&self) -> Result<(), StoreError> {
-        self.reopen(|| publish(&self.pool.dir, self.id))
+    /// Records the gaps of a copy, which take effect when it is next opened.
+    pub fn write_gaps(&self, lost: &[Gap]) -> Result<(), StoreError> {
+        if lost.is_empty() {
+            return Ok(());
+        }
+        let _writing = self.writing.lock();
+        self.write("record damage", |open| gaps::insert(&open.tree, lost, open.seqno.next()))
+    }
+
+    /// Finishes and closes a copy, and makes it the tree of its space, which must not be open.
+    pub fn commit_copy(&self) -> Result<(), StoreError> {
+        let _compacting = self.compacting.lock();
+        self.finish_copy()?;
+        self.close();
+        publish(&self.pool.dir, self.id)
     }
 
     pub(super) fn refused(&self, detail: &str) -> StoreError {

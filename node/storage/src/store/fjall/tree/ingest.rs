@@ -1,7 +1,6 @@
 //! Writes sorted records straight into a table, compressed like those of a compaction.
 
 use super::{Tree, stored};
-use crate::store::fjall::shrink::Shrinkable as _;
 use crate::store::value::{self, WHOLE};
 use crate::store::{Sorted, StoreError};
 
