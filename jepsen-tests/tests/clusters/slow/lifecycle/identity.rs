@@ -229,7 +229,7 @@ async fn a_staging_copy_of_a_stopped_node_stays_out_of_the_live_cluster() -> Res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_task_ends_the_process() -> Result<()> {
     // In a background loop, and in one of Raft's own tasks.
-    for place in ["replica-opened", "joint-applied"] {
+    for place in ["replica-opened", "members-applied"] {
         let mut cluster = Cluster::start(Options { nodes: 1, shards: 1, ..Options::default() }).await?;
         let mut node = cluster.another_node()?;
         std::fs::create_dir_all(node.data_dir.join("crash-points"))?;
