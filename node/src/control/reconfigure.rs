@@ -127,10 +127,10 @@ async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
+    use borough_proto::membership::CAUGHT_UP_LAG_MAX;
     use wire::ReplicaRole::{Learner, Leaving, Voter};
 
     use super::*;
-    use crate::raft::CAUGHT_UP_LAG_MAX;
     use crate::shard::tests::Alone;
     use crate::state::tests::put;
 

@@ -382,7 +382,6 @@ impl Confirmer {
         let answer = self.peers.call_within(driver, peer.node, frame, Instant::now() + timeout).await;
         let reply = match answer.map(|frame| frame.body) {
             Ok(Some(Body::ConfirmReply(reply))) if reply.holds.len() == batch.len() => Some(reply),
-            // An older node refuses the request.
             Ok(_) | Err(_) => None,
         };
         match reply {

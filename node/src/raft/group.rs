@@ -33,7 +33,6 @@ mod reads;
 mod seed;
 mod shortcuts;
 
-pub use members::CATCHING_UP;
 #[cfg(test)]
 pub(super) use reads::holds;
 pub(crate) use shortcuts::Shortcuts;

@@ -36,13 +36,12 @@ pub mod timeline;
 pub mod types;
 mod validate;
 
-pub use borough_proto::membership::CAUGHT_UP_LAG_MAX;
 pub(crate) use borough_proto::membership::Wait;
 pub(crate) use confirm::ROUTER_RUNTIME;
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::{Hashing, Scrub};
 pub(crate) use group::Shortcuts;
-pub use group::{CATCHING_UP, Group, GroupView, ProposeError, ReadError};
+pub use group::{Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
 pub(crate) use lag::WINDOW as CATCH_UP_WINDOW;
 pub use peers::{AddressBook, Peers};

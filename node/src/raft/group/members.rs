@@ -17,8 +17,8 @@ use borough_proto::membership::{CAUGHT_UP_LAG_MAX, LAG_TARGET, Wait};
 
 /// How many bytes a learner may lag behind and still become a voter. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
-/// The prefix of messages which say that a new replica is still catching up. Meta leaders before release 0.4 look for it.
-pub const CATCHING_UP: &str = "catching up: ";
+/// The prefix of messages which say that a new replica is still catching up.
+const CATCHING_UP: &str = "catching up: ";
 
 /// A transfer of leadership. For the rest of its term, Raft refuses writes and sends no heartbeats.
 #[derive(Debug, Clone, Copy)]
