@@ -140,7 +140,7 @@ fn run(cli: &Cli) -> Result<()> {
             zones = Some(across.zones()?);
             options.node_args.push(regions::LEADER_ZONES.to_owned());
         }
-        let mut cluster = LocalCluster::prepare_in(options, zones)?;
+        let mut cluster = LocalCluster::prepare(options, zones)?;
         cluster.start_all().await?;
         cluster.wait_ready(READY_WITHIN).await?;
         tokio::time::sleep(Duration::from_secs_f64(args.settle)).await;

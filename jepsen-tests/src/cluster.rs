@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_launch::local_cluster::{Port, start_servers_with};
+use borough_launch::local_cluster::{Port, start_servers};
 use borough_proto::http_api::{ClusterStatus, headers};
 use borough_proto::shard_count::SplitRules;
 use futures::FutureExt as _;
@@ -103,7 +103,7 @@ impl Cluster {
         let node_servers = nodes.iter_mut().map(|node| &mut node.server).collect();
         let routers = std::iter::once(&mut router).chain(&mut more_routers);
         let router_servers = routers.map(|router| &mut router.server).collect();
-        start_servers_with(node_servers, router_servers, options.init_request()).boxed().await?;
+        start_servers(node_servers, router_servers, options.init_request()).boxed().await?;
         let mut callers = options.callers.map(Callers::new);
         if let Some(callers) = &mut callers {
             for router in std::iter::once(&router).chain(&more_routers).filter(|_| embedded_ports.is_empty())

@@ -157,17 +157,8 @@ impl Shard {
     }
 
     /// Reads documents after the caller's barrier: each with whether the cache answered, and the log index included.
-    pub async fn read(
-        &self,
-        keys: &[wire::DocumentKey],
-        now_ms: u64,
-        clock: Clock,
-    ) -> Result<(Vec<wire::ReadItem>, u64), ShardReadError> {
-        self.read_with(keys, now_ms, Wait::ForOutcomes(clock), usize::MAX).await
-    }
-
-    /// This read leaves out the keys after the document that passes `bytes_max`.
-    pub(crate) async fn read_with(
+    /// It leaves out the keys after the document that passes `bytes_max`.
+    pub(crate) async fn read(
         &self,
         keys: &[wire::DocumentKey],
         now_ms: u64,
@@ -218,12 +209,7 @@ impl Shard {
     ///
     /// # Errors
     /// [`StoreError`] of the engine.
-    pub fn read_now(&self, keys: &[wire::DocumentKey], now_ms: u64) -> Result<ReadNow, StoreError> {
-        self.read_now_within(keys, now_ms, usize::MAX)
-    }
-
-    /// This read leaves out the keys after the document that passes `bytes_max`.
-    pub(crate) fn read_now_within(
+    pub fn read_now(
         &self,
         keys: &[wire::DocumentKey],
         now_ms: u64,
@@ -264,16 +250,7 @@ impl Shard {
     }
 
     /// Scans a page after the caller's barrier; also whether there is more, and the log index included.
-    pub async fn scan(
-        &self,
-        scan: wire::Scan,
-        now_ms: u64,
-        clock: Clock,
-    ) -> Result<(Vec<wire::Document>, bool, u64), ShardReadError> {
-        self.scan_with(scan, now_ms, Wait::ForOutcomes(clock)).await
-    }
-
-    pub(crate) async fn scan_with(
+    pub(crate) async fn scan(
         &self,
         scan: wire::Scan,
         now_ms: u64,

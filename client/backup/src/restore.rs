@@ -205,7 +205,7 @@ impl Job<'_> {
         let map = self.client.map().await?;
         let affected: BTreeSet<_> =
             begin.replaces.iter().flat_map(|&id| subscriptions_using(map.wire(), id)).collect();
-        let restore = self.client.begin_restore_of(name, begin).await?;
+        let restore = self.client.begin_restore(name, begin).await?;
         for name in affected.into_iter().filter(|name| self.subscriptions.iter().all(|own| own.name != *name))
         {
             let text = format!("subscription {name} used a replaced collection; create it again afterwards");
@@ -270,7 +270,7 @@ impl Job<'_> {
         if self.options.is_copy() {
             self.save_changes(&[]).await?;
         }
-        Ok(self.client.finish_restore_as(restore.id, self.options.is_copy()).await?)
+        Ok(self.client.finish_restore(restore.id, self.options.is_copy()).await?)
     }
 
     /// Backs up the changes that the cluster holds, so that the restore discards no history. It is called at the last

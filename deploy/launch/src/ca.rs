@@ -128,14 +128,8 @@ fn issue_as(
     write_pair(dir, name, &sign(dir, role, name, hosts, days, &key)?, &key, force)
 }
 
-/// The PEM of a certificate for the node at `host`, and that of its new key. It writes nothing.
-pub fn node_pair(dir: &Path, host: &str, days: u32) -> Result<(String, String)> {
-    named_node_pair(dir, host, &[], days)
-}
-
-/// [`node_pair`] with further `names`.
-#[doc(hidden)]
-pub fn named_node_pair(dir: &Path, host: &str, names: &[String], days: u32) -> Result<(String, String)> {
+/// The PEM of a certificate for the node at `host` with further `names`, and that of its new key. It writes nothing.
+pub fn node_pair(dir: &Path, host: &str, names: &[String], days: u32) -> Result<(String, String)> {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
     let hosts = [&[host.to_owned()][..], names].concat();
     let certificate = sign(dir, Role::Node.name(), host, &hosts, days, &key)?;

@@ -28,7 +28,7 @@ pub use layout::{
 pub use port::Port;
 pub use secure::Secure;
 pub use server::{Role, Server};
-pub use startup::{start_servers, start_servers_with};
+pub use startup::start_servers;
 use zones::Network;
 pub use zones::Zones;
 
@@ -143,18 +143,14 @@ impl LocalCluster {
     /// # Errors
     /// When the directory is unusable or a server fails to start. Nothing is left running.
     pub async fn start(options: Options) -> Result<Self> {
-        let mut cluster = Self::prepare(options)?;
+        let mut cluster = Self::prepare(options, None)?;
         cluster.start_all().await?;
         Ok(cluster)
     }
 
     /// Reads the directory and reserves ports, without starting anything.
-    pub fn prepare(options: Options) -> Result<Self> {
-        Self::prepare_in(options, None)
-    }
-
-    /// [`Self::prepare`] for a cluster that may have zones. The current runtime carries the links between them.
-    pub fn prepare_in(mut options: Options, zones: Option<Zones>) -> Result<Self> {
+    /// The current runtime carries the links between the `zones`.
+    pub fn prepare(mut options: Options, zones: Option<Zones>) -> Result<Self> {
         let dir = &options.data_dir;
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         options.data_dir = dir.canonicalize().with_context(|| format!("resolve {}", dir.display()))?;
@@ -296,7 +292,7 @@ impl LocalCluster {
         let request = if self.start_small { crate::init::start_small(request) } else { request };
         let routers = std::iter::once(&mut self.router).chain(&mut self.more_routers);
         let routers = if self.embedded_router { Vec::new() } else { routers.collect() };
-        start_servers_with(self.nodes.values_mut().collect(), routers, request).await
+        start_servers(self.nodes.values_mut().collect(), routers, request).await
     }
 
     /// The nodes, then the separate routers.

@@ -80,7 +80,7 @@ async fn run_in(args: &DevArgs, zones: Option<Zones>, dir: &Path) -> Result<()> 
         node_args,
         ..Options::new(std::env::current_exe().context("find this program")?, dir)
     };
-    let mut cluster = LocalCluster::prepare_in(options, zones)?;
+    let mut cluster = LocalCluster::prepare(options, zones)?;
     cluster.start_small = args.start_small;
     cluster.embedded_router = args.embedded_router;
     // More than were asked for when the directory has more.

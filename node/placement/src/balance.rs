@@ -120,13 +120,10 @@ pub struct Transfer {
 ///
 /// Surplus replicas are removed from leaving nodes first and closed nodes second, even if another choice would
 /// save a move, because a silent node is the least reliable.
-pub fn plan(cluster: &Cluster) -> Plan {
-    plan_in(cluster, &[])
-}
-
-/// [`plan`] with leaders in the first of `leader_zones` that can have them. Each group gets a replica in each of
-/// these zones, as far as it has replicas, even if that leaves the nodes uneven.
-pub(crate) fn plan_in(cluster: &Cluster, leader_zones: &[String]) -> Plan {
+///
+/// Leaders go to the first of `leader_zones` that can have them. Each group gets a replica in each of these zones, as
+/// far as it has replicas, even if that leaves the nodes uneven.
+pub fn plan(cluster: &Cluster, leader_zones: &[String]) -> Plan {
     let map = Map::preferring(cluster, leader_zones);
     let needs = map.needs(cluster);
     let targets = map.targets(&needs);
@@ -155,12 +152,9 @@ pub(crate) fn plan_in(cluster: &Cluster, leader_zones: &[String]) -> Plan {
 /// Every open node leads the same number of groups, as far as replica placement allows, with the fewest
 /// transfers. A leaving node leads a group only if that has no replica on an open node. A closed node keeps
 /// the groups that it leads and gets no more. Groups without a leader are skipped.
-pub fn spread_leaders(cluster: &Cluster) -> Vec<Transfer> {
-    spread_leaders_in(cluster, &[], |_, _| true)
-}
-
-/// [`spread_leaders`] among the replicas that `may_lead`, and of those only in the first of `leader_zones` that has one.
-pub(crate) fn spread_leaders_in(
+///
+/// Only the replicas that `may_lead` count, and of those only the ones in the first of `leader_zones` that has any.
+pub fn spread_leaders(
     cluster: &Cluster,
     leader_zones: &[String],
     may_lead: impl Fn(GroupId, NodeId) -> bool,
@@ -168,58 +162,6 @@ pub(crate) fn spread_leaders_in(
     let able = |group: &Group| unique(group).into_iter().filter(|&node| may_lead(group.id, node)).collect();
     let map = Map::preferring(cluster, leader_zones);
     map.leaders(sorted(cluster).into_iter().map(|group| (group, able(group))))
-}
-
-/// A lower bound on the moves of any plan that is equally even. It is the sum of:
-///
-/// - the replicas above the replication factor, which are removed, and
-/// - the replicas that open nodes must receive. That is the larger of two counts: those that groups need (to
-///   replace one on a leaving node, a missing one, or one in an overfull zone), and those that open nodes
-///   lack for their even share. If nothing is removed, the second count equals the first plus what open nodes
-///   hold above their share.
-///
-/// The even share is total / nodes, rounded down or up. With named zones it is computed per zone, from the
-/// zone totals that [`plan`] chooses. Without named zones the plan has the fewest moves and meets this bound,
-/// except in two cases that each cost one more move:
-/// - a replica must move, but the nodes below their share already hold its group or are needed for other such
-///   replicas;
-/// - a replica must be removed, but none of its group's replicas is on a node above its share.
-pub fn moves_lower_bound(cluster: &Cluster) -> usize {
-    let map = Map::of(cluster);
-    let needs = map.needs(cluster);
-    let mut totals = vec![0; map.zones.len()];
-    let mut counts = vec![0; map.places.len()];
-    let mut dropped = 0;
-    let mut forced = 0;
-    for (need, targets) in needs.iter().zip(map.targets(&needs)) {
-        dropped += need.dropped;
-        let mut more = need.open_wanted();
-        for at in &targets {
-            if let Some(total) = totals.get_mut(map.zone_of(*at)) {
-                *total += 1;
-            }
-        }
-        for (zone, held) in map.by_zone(&need.open) {
-            let most = map.limits(need, zone).1.saturating_sub(map.in_zone(&need.keep, zone));
-            more = more.saturating_sub(held.min(most));
-        }
-        forced += more;
-        for at in &need.open {
-            if let Some(count) = counts.get_mut(*at) {
-                *count += 1;
-            }
-        }
-    }
-    let mut deficit = 0;
-    for (zone, total) in map.zones.iter().zip(totals) {
-        let held = zone.open.iter().filter_map(|at| counts.get(*at).copied());
-        let mut held: Vec<usize> = held.collect();
-        held.sort_unstable_by_key(|count| Reverse(*count));
-        let (floor, odd) = (total / held.len().max(1), total % held.len().max(1));
-        let even = (0..held.len()).map(|at| floor + usize::from(at < odd));
-        deficit += held.iter().zip(even).map(|(held, even)| even.saturating_sub(*held)).sum::<usize>();
-    }
-    dropped + forced.max(deficit)
 }
 
 /// A sentence that explains why the node cannot be removed. `None` if it can be, or does not exist.

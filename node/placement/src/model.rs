@@ -87,7 +87,7 @@ impl Model {
             return;
         };
         let mut replicas: BTreeMap<GroupId, Vec<wire::ReplicaInfo>> = BTreeMap::new();
-        for step in balance::plan(&cluster).moves {
+        for step in balance::plan(&cluster, &[]).moves {
             let (node, role) = (step.to.map_or(0, NodeId::get), ReplicaRole::Voter.into());
             replicas.entry(step.group).or_default().push(wire::ReplicaInfo { id: *next_replica, node, role });
             *next_replica += 1;

@@ -309,7 +309,7 @@ fn all_missing(catalog: &wire::Catalog, observed: &Observed, silent: Silent) -> 
 /// Plans so that nodes without disk space get no replicas, although they may give some up. Also returns the
 /// moves that are blocked for lack of space. Leaves such nodes closed in `cluster`.
 pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan, Vec<balance::Move>) {
-    let unconstrained = balance::plan_in(cluster, observed.leader_zones());
+    let unconstrained = balance::plan(cluster, observed.leader_zones());
     let mut plan = unconstrained.clone();
     // Close only the nodes that would receive a replica, because closed nodes do not give any up either.
     loop {
@@ -317,7 +317,7 @@ pub fn within_room(cluster: &mut Cluster, observed: &Observed) -> (balance::Plan
         if !close_full(cluster, observed, |node| to.contains(&node)) {
             break;
         }
-        plan = balance::plan_in(cluster, observed.leader_zones());
+        plan = balance::plan(cluster, observed.leader_zones());
     }
     close_full(cluster, observed, |_| true);
     let short: BTreeSet<GroupId> = plan.short.iter().copied().collect();
@@ -550,7 +550,7 @@ fn leaders(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step> {
     let unfit = unfit(map, observed);
     let host = leader_host(&cluster, observed);
     let may_lead = |group, node| !unfit.contains(&(group, node)) && host.is_none_or(|host| host == node);
-    let transfers = balance::spread_leaders_in(&cluster, observed.leader_zones(), may_lead).into_iter();
+    let transfers = balance::spread_leaders(&cluster, observed.leader_zones(), may_lead).into_iter();
     let steps: Vec<Step> = transfers
         .filter_map(|transfer| {
             let (epoch, to) = replica_of(transfer.group, transfer.to)?;

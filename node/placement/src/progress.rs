@@ -201,7 +201,7 @@ pub fn rebalance_plan(catalog: &wire::Catalog, map: &wire::ClusterMap, observed:
     let mut cluster = plan::cluster(catalog, map, observed);
     let (mut plan, _) = plan::within_room(&mut cluster, observed);
     if let Some(host) = plan::leader_host(&cluster, observed) {
-        plan.transfers = super::balance::spread_leaders_in(&cluster, &[], |_, node| node == host);
+        plan.transfers = super::balance::spread_leaders(&cluster, &[], |_, node| node == host);
     }
     let mut nodes: BTreeMap<NodeId, PlannedNode> = cluster
         .nodes

@@ -199,24 +199,6 @@ fn hot_rate(total: f64, nodes: usize) -> f64 {
 pub fn due<'a>(
     catalog: &'a wire::Catalog,
     observed: &Observed,
-    split_bytes: u64,
-    now_ms: u64,
-    skipped: impl Fn(u32) -> bool,
-) -> Option<(&'a wire::ShardInfo, Cause)> {
-    due_under(
-        catalog,
-        observed,
-        &PlacementConfig { split_bytes, ..PlacementConfig::default() },
-        now_ms,
-        skipped,
-    )
-}
-
-/// [`due`], under all the limits in `settings`.
-#[doc(hidden)]
-pub fn due_under<'a>(
-    catalog: &'a wire::Catalog,
-    observed: &Observed,
     settings: &PlacementConfig,
     now_ms: u64,
     skipped: impl Fn(u32) -> bool,

@@ -96,7 +96,7 @@ async fn trim_once(shard: Shard, retention: Duration) -> bool {
 async fn is_due(shard: &Shard, time_ms: u64, before_ms: u64) -> bool {
     let (storage, header) = (shard.group.state.space(), Header { time_ms, ..shard.machine.header() });
     let rules = shard.machine.rules.load_full();
-    let is_due = move || changes::is_trim_due_under::<dyn View>(&storage.space, header, rules, before_ms);
+    let is_due = move || changes::is_trim_due::<dyn View>(&storage.space, header, rules, before_ms);
     let due = blocking::run(is_due).await;
     if let Ok(Err(error)) = &due
         && !error.is_dropped()

@@ -13,7 +13,7 @@ use crate::config::EngineKind;
 use crate::idempotency::KeyBytesBudget;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::shard::sweep::{sweep_each, unswept};
+use crate::shard::sweep::{sweep, unswept};
 use crate::state::SweepLimits;
 use crate::store::Engine as _;
 
@@ -31,7 +31,7 @@ pub async fn run(node: Arc<Node>) {
         check_disk(&node);
         let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
         let limits = SweepLimits::new(u64::MAX);
-        sweep_each(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
+        sweep(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
         node.admission.pacer.learn();
         node.disk
             .trend

@@ -20,24 +20,13 @@ const QUIET_FOR: Duration = Duration::from_secs(2);
 const CALL_MAX: Duration = Duration::from_secs(5);
 
 /// Why a node can never join.
-#[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
     /// A seed requires TLS, or another certificate.
-    #[error("{0}")]
     Tls(String),
-    #[error("{0}")]
     Other(String),
 }
 
-/// Returns once the cluster has admitted this process.
-///
-/// # Errors
-/// The reason when the cluster refuses it permanently.
-pub async fn join(node: &Arc<Node>) -> Result<(), String> {
-    until_admitted(node).await.map_err(|refusal| refusal.to_string())
-}
-
-/// [`join`] with a typed error.
+/// Returns once the cluster has admitted this process, or has refused it permanently.
 pub(crate) async fn until_admitted(node: &Arc<Node>) -> Result<(), Refusal> {
     let Some(advertised) = node.membership.advertised.get() else { return Ok(()) };
     let (started, mut logged) = (Instant::now(), false);

@@ -452,21 +452,6 @@ impl Groups {
         *self.sender.urgent.lock() = groups;
     }
 
-    /// Records the latency of a caller's request, for the pacer.
-    pub fn answered(&self, write: bool, took: Duration) {
-        self.sender.pacer.answered(write, took);
-    }
-
-    /// Learns the usual latency of requests while no background work runs. Call it about once a second.
-    pub fn learn_latency(&self) {
-        self.sender.pacer.learn();
-    }
-
-    /// The fraction of its full speed at which background work may run now.
-    pub fn snapshot_share(&self) -> f64 {
-        self.sender.share()
-    }
-
     /// Checks that the engine still works, even without writes. Blocks.
     ///
     /// # Errors

@@ -143,11 +143,6 @@ impl SnapshotSender {
         Arc::new(Self { permits: Semaphore::new(SENDS_MAX), pacer, urgent: Mutex::default() })
     }
 
-    /// The fraction of the rate limit that is allowed now.
-    pub fn share(&self) -> f64 {
-        self.pacer.share()
-    }
-
     /// Sends a snapshot of `state`, and returns when the receiver has installed it.
     pub async fn send(
         &self,

@@ -175,7 +175,7 @@ async fn read_page(leader: &Leader, wanted: wire::ReadSource) -> Result<wire::Re
     let reader = source::Reader { own, wanted: wanted.hashes.unwrap_or_default(), header, applied: through };
     let bytes = (wanted.page_bytes as usize).min(PAGE_BYTES_MAX);
     let reading = read(leader, move |storage| {
-        let (page, caught_up) = reader.page_of(&storage.space, wanted.after, bytes)?;
+        let (page, caught_up) = reader.page(&storage.space, wanted.after, bytes)?;
         let is_last = caught_up && header.phase() == Phase::Sealed;
         let sealed = is_last.then(|| source::sealed(&storage.space, &header, own)).transpose()?;
         Ok(wire::ReshardReply { page: Some(page), caught_up, sealed, ..Default::default() })

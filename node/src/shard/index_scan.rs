@@ -8,7 +8,7 @@ use borough_proto::wire;
 use borough_proto::work::Work;
 
 use super::row_cache::{Cached, OnMiss};
-use super::{Clock, Shard, ShardReadError, Wait};
+use super::{Shard, ShardReadError, Wait};
 use crate::raft::ReadError;
 use crate::state::index::{Cursor, Merge, Selector, Watch};
 use crate::state::reshard::Phase;
@@ -55,16 +55,7 @@ impl Member {
 
 impl Shard {
     /// Reads or counts rows after the caller's barrier; also returns the log index included.
-    pub async fn index_scan(
-        &self,
-        scan: &wire::IndexScan,
-        now_ms: u64,
-        clock: Clock,
-    ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        self.index_scan_with(scan, now_ms, Wait::ForOutcomes(clock)).await
-    }
-
-    pub(crate) async fn index_scan_with(
+    pub(crate) async fn index_scan(
         &self,
         scan: &wire::IndexScan,
         now_ms: u64,
@@ -97,7 +88,7 @@ impl Shard {
         is_built.then_some(Member { shard: self, now_ms, expired_until_ms })
     }
 
-    /// Like [`Self::index_scan_with`], for a selection. The reply names those of `others` that it covers too.
+    /// Like [`Self::index_scan`], for a selection. The reply names those of `others` that it covers too.
     pub(crate) async fn select_with(
         &self,
         selector: &Arc<Selector>,

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::ShardMachine;
 use crate::state::Memory;
-use crate::state::subscriptions::{LockedJobs, Queue, Selection, peek_unlocked};
+use crate::state::subscriptions::{LockedJobs, Queue, Selection, peek};
 use crate::store::StoreError;
 use crate::store::snapshot::VersionedSpace;
 
@@ -34,7 +34,7 @@ impl ShardMachine {
         let queue = self.queues.borrow().get(subscription).cloned().unwrap_or_default();
         let mut own = Memory::default();
         let memory = shared.as_deref_mut().unwrap_or(&mut own);
-        let found = peek_unlocked(memory, space, &queue, pull, now_ms, locked)?;
+        let found = peek(memory, space, &queue, pull, now_ms, locked)?;
         if let Some(memory) = &shared {
             let mut stalls = self.stalls.lock();
             if memory.is_stalled(subscription) {

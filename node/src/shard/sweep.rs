@@ -40,12 +40,8 @@ const BEHIND_SHARDS_MAX: usize = 8;
 const REMOVED_PER_SHRINK: u64 = 4;
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
-pub async fn sweep(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
-    sweep_each(shards, map, limits, |_| limits.keys(None)).await;
-}
-
-/// Like [`sweep`], with `keys` giving each shard's limits on idempotency records.
-pub(crate) async fn sweep_each(
+/// `keys` gives each shard's limits on idempotency records.
+pub async fn sweep(
     shards: Vec<Shard>,
     map: &ClusterMap,
     limits: SweepLimits,
@@ -234,7 +230,7 @@ impl SweepPlanner {
         }
         let first_left = shard.machine.emptied.first_left(&space.space, &self.deleted)?;
         let to_empty = first_left.map(|id| id..id + 1);
-        state::sweep_due_keeping(
+        state::sweep_due(
             &space.space,
             &header,
             self.now_ms,
@@ -337,6 +333,10 @@ mod tests {
         }
     }
 
+    async fn sweep_alike(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
+        sweep(shards, map, limits, |_| limits.keys(None)).await;
+    }
+
     /// Below format 4 no shard closes a collection, so a leader with an old map can still write to it.
     #[tokio::test(start_paused = true)]
     async fn a_late_write_to_an_emptied_collection_is_swept() {
@@ -344,7 +344,7 @@ mod tests {
         for _ in 0..2 {
             alone.write(1, vec![put("a", "{}")]).await;
             assert_eq!(unswept(vec![alone.shard.clone()], Arc::clone(&map)).await.len(), 1);
-            sweep(vec![alone.shard.clone()], &map, SweepLimits::new(1 << 20)).await;
+            sweep_alike(vec![alone.shard.clone()], &map, SweepLimits::new(1 << 20)).await;
             assert_eq!(alone.shard.machine.header().documents, 0);
             assert!(unswept(vec![alone.shard.clone()], Arc::clone(&map)).await.is_empty());
         }
@@ -360,7 +360,7 @@ mod tests {
             let alone = Alone::start(flush).await;
             let expired = |n| ttl(put(&format!("{n}"), "{}"), 1);
             alone.write(1, (0..3 * most).map(expired).collect()).await;
-            sweep(vec![alone.shard.clone()], &map(&[1], 2), limits).await;
+            sweep_alike(vec![alone.shard.clone()], &map(&[1], 2), limits).await;
             assert_eq!(alone.shard.machine.header().documents, left);
             alone.end().await;
         }
@@ -381,7 +381,7 @@ mod tests {
         for round in 0..4 {
             add_expired(&alone, round * written..(round + 1) * written).await;
             assert_eq!(alone.shard.documents_behind() > 0, round > 0, "no sweep has seen the first backlog");
-            sweep(vec![alone.shard.clone()], &map, limits).await;
+            sweep_alike(vec![alone.shard.clone()], &map, limits).await;
             let left = alone.shard.machine.header().documents;
             assert!(left < written, "{left} documents after round {round}");
         }
@@ -402,7 +402,7 @@ mod tests {
                 add_expired(&other, 0..u64::from(limits.expire_max) + 1).await;
                 all.push(other);
             }
-            sweep(all.iter().map(|alone| alone.shard.clone()).collect(), &map(&[1], 2), limits).await;
+            sweep_alike(all.iter().map(|alone| alone.shard.clone()).collect(), &map(&[1], 2), limits).await;
             for (alone, left) in all.into_iter().zip([left, 1, 1]) {
                 assert_eq!(alone.shard.machine.header().documents, left, "beside {others} other shards");
                 alone.end().await;
@@ -414,7 +414,7 @@ mod tests {
     async fn a_deleted_collection_is_no_backlog() {
         let (alone, limits) = (Alone::start(Duration::from_secs(1)).await, SweepLimits::new(1 << 20));
         alone.write(1, (0..=limits.expire_max).map(|n| put(&format!("{n}"), "{}")).collect()).await;
-        sweep(vec![alone.shard.clone()], &map(&[], 2), limits).await;
+        sweep_alike(vec![alone.shard.clone()], &map(&[], 2), limits).await;
         assert_eq!(alone.shard.machine.header().documents, 1);
         assert!(alone.shard.machine.sweep_target.lock().is_none());
         alone.end().await;
@@ -430,7 +430,7 @@ mod tests {
             all.push(alone);
         }
         let shards = all.iter().map(|alone| alone.shard.clone()).collect();
-        let sweeping = tokio::task::coop::unconstrained(sweep(shards, &map, SweepLimits::new(1 << 20)));
+        let sweeping = tokio::task::coop::unconstrained(sweep_alike(shards, &map, SweepLimits::new(1 << 20)));
         assert!(sweeping.now_or_never().is_none());
         // A sweep takes the target as it begins.
         let begun: Vec<_> =

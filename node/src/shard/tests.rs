@@ -82,13 +82,13 @@ async fn a_read_finds_a_document_whose_renewal_was_on_its_way_at_its_deadline() 
     let renewal = renewing(&alone).await;
     let key = |id: &str| wire::DocumentKey { collection: 1, id: id.to_owned(), sort: None };
     let keys = [key("renewed"), key("gone")];
-    let now = alone.shard.read_now(&keys, AFTER_THE_DEADLINE);
+    let now = alone.shard.read_now(&keys, AFTER_THE_DEADLINE, usize::MAX);
     assert!(matches!(now, Ok(ReadNow::Waits)), "the shard's time has not come to it");
-    let reading = alone.shard.read(&keys, AFTER_THE_DEADLINE, Clock::Leader);
+    let reading = alone.shard.read(&keys, AFTER_THE_DEADLINE, Wait::ForOutcomes(Clock::Leader), usize::MAX);
     let ((), read) = tokio::join!(renewal, reading);
     let found: Vec<_> = read.unwrap().0.iter().map(|item| item.document.is_some()).collect();
     assert_eq!(found, [true, false]);
-    let now = alone.shard.read_now(&keys, AFTER_THE_DEADLINE);
+    let now = alone.shard.read_now(&keys, AFTER_THE_DEADLINE, usize::MAX);
     assert!(matches!(now, Ok(ReadNow::Done(..))), "now it has");
     alone.end().await;
 }
@@ -98,7 +98,7 @@ async fn a_listing_has_a_document_whose_renewal_was_on_its_way_at_its_deadline()
     let alone = Alone::start(Duration::from_secs(1)).await;
     let renewal = renewing(&alone).await;
     let scan = wire::Scan { collection: 1, ..Default::default() };
-    let scanning = alone.shard.scan(scan, AFTER_THE_DEADLINE, Clock::Leader);
+    let scanning = alone.shard.scan(scan, AFTER_THE_DEADLINE, Wait::ForOutcomes(Clock::Leader));
     let ((), scanned) = tokio::join!(renewal, scanning);
     let found: Vec<_> = scanned.unwrap().0.into_iter().map(|item| item.id).collect();
     assert_eq!(found, ["renewed"]);
@@ -118,7 +118,7 @@ async fn partitions_are_measured_on_few_threads_and_never_wait_for_queries() {
         let partition = Some(id.to_owned());
         let scan =
             wire::IndexScan { collection: 1, size: true, count: true, partition, ..Default::default() };
-        let measuring = alone.shard.index_scan(&scan, 1_000, Clock::Leader);
+        let measuring = alone.shard.index_scan(&scan, 1_000, Wait::ForOutcomes(Clock::Leader));
         tokio::time::timeout(Duration::from_secs(1), measuring).await.ok().map(|done| done.unwrap().0.count)
     };
     let (pages, scans) = (&alone.node.admission.scans.pages, &alone.node.admission.scans);
@@ -140,7 +140,7 @@ async fn a_read_that_began_before_a_time_repair_does_not_undo_it() {
     alone.write(1_000, vec![ttl(put("live", "{}"), 50)]).await;
     let keys = [wire::DocumentKey { collection: 1, id: "live".to_owned(), sort: None }];
     let wrong_ms = crate::clock::now_ms() + 3_600_000;
-    let read = alone.shard.read(&keys, wrong_ms, Clock::Leader).await;
+    let read = alone.shard.read(&keys, wrong_ms, Wait::ForOutcomes(Clock::Leader), usize::MAX).await;
     assert!(matches!(read, Err(ShardReadError::Time(_))));
     assert!(alone.shard.machine.header().time_ms < wrong_ms);
     alone.end().await;
@@ -160,10 +160,13 @@ async fn a_closed_collection_is_neither_read_nor_written() {
         assert!(written.as_ref().err().is_none_or(|fault| fault.outcome() == wire::Outcome::NotApplied));
         [
             written.is_ok(),
-            shard.read(&keys, 0, Clock::Leader).await.is_ok(),
-            !matches!(shard.read_now(&keys, 0), Ok(ReadNow::Waits)),
-            shard.scan(wire::Scan { collection: 1, ..Default::default() }, 0, Clock::Leader).await.is_ok(),
-            shard.index_scan(&count, 0, Clock::Leader).await.is_ok(),
+            shard.read(&keys, 0, Wait::ForOutcomes(Clock::Leader), usize::MAX).await.is_ok(),
+            !matches!(shard.read_now(&keys, 0, usize::MAX), Ok(ReadNow::Waits)),
+            shard
+                .scan(wire::Scan { collection: 1, ..Default::default() }, 0, Wait::ForOutcomes(Clock::Leader))
+                .await
+                .is_ok(),
+            shard.index_scan(&count, 0, Wait::ForOutcomes(Clock::Leader)).await.is_ok(),
         ]
     };
     assert_eq!(served().await, [true; 5]);

@@ -23,8 +23,6 @@ pub(crate) use history::count_seeded;
 pub use read::{Query, Unreadable, oldest, read_page, scan};
 #[doc(hidden)]
 pub use reserve::read_reserve;
-#[doc(hidden)]
-pub use retention::is_trim_due_under;
 pub use retention::{holds, is_trim_due, size_after};
 pub use rules::{Rule, Rules};
 

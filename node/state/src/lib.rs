@@ -86,8 +86,6 @@ pub use keys::idempotency as idempotency_key;
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
 #[doc(hidden)]
 pub use maintenance::emptied::Emptied;
-#[doc(hidden)]
-pub use maintenance::expire::sweep_due_keeping;
 pub use maintenance::expire::{SweepLimits, Swept, collections_held, sweep_due};
 #[doc(hidden)]
 pub use maintenance::leftovers;

@@ -18,7 +18,7 @@ mod leases;
 mod redrive;
 mod select;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod time_repair;
 mod window;
 
@@ -35,8 +35,6 @@ use prost::Message;
 pub use backlog::queued_bytes;
 #[doc(hidden)]
 pub use delivery::LockedJobs;
-#[doc(hidden)]
-pub use select::peek_unlocked;
 pub use select::{Selection, peek};
 pub(crate) use window::Windows;
 

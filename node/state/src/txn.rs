@@ -19,9 +19,7 @@ use bytes::Bytes;
 
 pub use claims::covers;
 pub(super) use claims::drop_superseded;
-#[doc(hidden)]
-pub use commit::Rehearsal;
-pub use commit::{find_refusal, rehearse};
+pub use commit::{Rehearsal, find_refusal};
 pub use table::{Decision, Event, Prepared, Table};
 
 use super::{Apply, OPS_MAX, View, keys, status};

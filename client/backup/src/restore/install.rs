@@ -102,7 +102,7 @@ impl Installer<'_> {
             batch.collection_ids = self.ids.iter().map(|(&old, &new)| (old, new)).collect();
             batch.is_own_backup = self.plan.cluster.as_deref() == Some(map.cluster_id());
         }
-        Ok(self.client.install_batch(batch).await?)
+        Ok(self.client.install(batch).await?)
     }
 
     /// Removes erased data from a translated record. Returns whether anything is left to install.

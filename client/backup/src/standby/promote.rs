@@ -35,12 +35,8 @@ pub struct Promoted {
 
 impl Standby<'_> {
     /// Opens the collections at the newest cut in `storage` or, without one, at the cut that is installed.
-    pub async fn promote(&mut self, storage: Option<&Storage>) -> Result<Restored> {
-        Ok(self.promote_with(storage, false).await?.restored)
-    }
-
-    /// [`Self::promote`] with a report. With `force`, neither a failing `storage` nor an unfinished cut stops it.
-    pub async fn promote_with(&mut self, storage: Option<&Storage>, force: bool) -> Result<Promoted> {
+    /// With `force`, neither a failing `storage` nor an unfinished cut stops it.
+    pub async fn promote(&mut self, storage: Option<&Storage>, force: bool) -> Result<Promoted> {
         self.was_standby = true;
         let repeated = self.view().await?.is_none();
         let standby = match Box::pin(self.begin_promotion(storage, force)).await? {
@@ -166,7 +162,7 @@ impl Standby<'_> {
                 wait_for_index(self.client, index).await?;
             }
         }
-        self.client.finish_restore(restore.id).await?;
+        self.client.finish_restore(restore.id, false).await?;
         Ok(standby)
     }
 

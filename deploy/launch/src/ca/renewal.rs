@@ -6,7 +6,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::reload;
-use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::tls::{Certificate, parse_pem};
 use rcgen::{PublicKeyData, SignatureAlgorithm};
 
@@ -25,17 +24,11 @@ impl PublicKeyData for PublicKey {
     }
 }
 
-/// A renewal of `old` by the CA in `dir`, as of `now_ms`. It writes nothing.
+/// A renewal of `old` by the CA in `dir`, which expires `lasts_ms` after `now_ms`. It writes nothing.
 ///
 /// The CA's own signature proves the key, the role and the names, so `old` may come from anybody. Whether it is revoked
 /// is the caller's to know. The start date stays, so the renewal is valid even if `now_ms` is too late.
-pub fn sign(dir: &Path, old: &Certificate, now_ms: u64) -> Result<Certificate> {
-    sign_for(dir, old, now_ms, RENEWAL_MS)
-}
-
-/// [`sign`], for a renewal that expires `lasts_ms` after `now_ms`.
-#[doc(hidden)]
-pub fn sign_for(dir: &Path, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
+pub fn sign(dir: &Path, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
     let (ca_key, ca) = read_ca(dir)?;
     ensure!(old.is_signed_by(&ca), "the CA in {} has not issued it", dir.display());
     ensure!(
@@ -78,6 +71,7 @@ fn pem_block_of<'t>(certificate: &Certificate, text: &'t str) -> Option<&'t str>
 #[cfg(test)]
 mod tests {
     use borough_proto::conditions::certificate::DAY_MS;
+    use borough_proto::tls::renewal::RENEWAL_MS;
     use borough_proto::tls::{Credentials, Role, renewal, verify};
     use borough_proto::token::now_ms;
     use rcgen::{Issuer, KeyPair};
@@ -104,15 +98,15 @@ mod tests {
     fn a_renewal_changes_only_the_expiry_even_if_the_clock_is_years_ahead() {
         let (dir, old) = authority();
         let later_ms = now_ms() + 2000 * DAY_MS;
-        let new = sign(dir.path(), &old, later_ms).unwrap();
+        let new = sign(dir.path(), &old, later_ms, RENEWAL_MS).unwrap();
         assert_eq!((&new.names, new.key(), new.not_before_ms), (&old.names, old.key(), old.not_before_ms));
         assert_eq!(new.not_after_ms / 1000, (later_ms + RENEWAL_MS) / 1000);
-        let short = sign_for(dir.path(), &old, later_ms, DAY_MS).unwrap();
+        let short = sign(dir.path(), &old, later_ms, DAY_MS).unwrap();
         assert_eq!(short.not_after_ms / 1000, (later_ms + DAY_MS) / 1000);
         let cas = read(&dir, "ca.crt");
         assert!(new.renews(&old, &cas) && !old.renews(&new, &cas));
         verify(&[new], &cas, Role::Node).unwrap();
-        let refused = sign(dir.path(), &old, now_ms() + 4000 * DAY_MS).unwrap_err();
+        let refused = sign(dir.path(), &old, now_ms() + 4000 * DAY_MS, RENEWAL_MS).unwrap_err();
         assert!(refused.to_string().contains("cert ca --renew"), "{refused}");
     }
 
@@ -127,7 +121,12 @@ mod tests {
         let forged = longer(old.names.clone()).signed_by(&key, &impostor).unwrap();
         let forged = Certificate::parse(forged.der()).unwrap();
         assert!(forged.extends(&old) && !forged.renews(&old, &cas));
-        assert!(sign(dir.path(), &forged, now_ms()).unwrap_err().to_string().contains("has not issued"));
+        assert!(
+            sign(dir.path(), &forged, now_ms(), RENEWAL_MS)
+                .unwrap_err()
+                .to_string()
+                .contains("has not issued")
+        );
 
         let admin = sign_as("admin", longer(vec![Role::Admin.dns_name().to_owned()]), &key, ca_key).unwrap();
         assert!(!Certificate::parse(admin.der()).unwrap().renews(&old, &cas), "it has another role");
@@ -138,7 +137,7 @@ mod tests {
     #[test]
     fn an_adopted_renewal_is_loaded_although_the_file_is_unchanged() {
         let (dir, old) = authority();
-        let new = sign(dir.path(), &old, now_ms()).unwrap();
+        let new = sign(dir.path(), &old, now_ms(), RENEWAL_MS).unwrap();
         assert!(!renewal::adopt(&new, &old, &read(&authority().0, "ca.crt")));
         assert!(renewal::adopt(&new, &old, &read(&dir, "ca.crt")));
         let loaded = Credentials::rest(&dir.path().join("node.crt"), &dir.path().join("node.key")).unwrap();
@@ -148,7 +147,8 @@ mod tests {
     #[test]
     fn installing_keeps_the_rest_of_the_file_and_spares_one_that_has_changed() {
         let ((dir, old), (_, other)) = (authority(), authority());
-        let (path, new) = (dir.path().join("both.crt"), sign(dir.path(), &old, now_ms()).unwrap());
+        let (path, new) =
+            (dir.path().join("both.crt"), sign(dir.path(), &old, now_ms(), RENEWAL_MS).unwrap());
         std::fs::write(&path, format!("{}# ours\n{}", other.pem(), old.pem())).unwrap();
         for is_replaced in [true, false] {
             assert_eq!(install(&path, &old, &new).unwrap(), is_replaced);

@@ -10,24 +10,11 @@ use super::layout::was_removed;
 use super::server::{STEP_TIMEOUT, Server};
 use crate::init::{admin_token, channel};
 
-/// Starts the nodes, then the routers. A new cluster is initialised with `shards` and `replicas`.
+/// Starts the nodes, then the routers. A new cluster is initialised with `request`.
 ///
 /// # Errors
 /// When a server fails to start; the message includes the end of its log.
 pub async fn start_servers(
-    nodes: Vec<&mut Server>,
-    routers: Vec<&mut Server>,
-    shards: u32,
-    replicas: u32,
-) -> Result<()> {
-    start_servers_with(nodes, routers, wire::InitRequest { shards, replicas, ..Default::default() }).await
-}
-
-/// [`start_servers`] with any `request`, such as one from [`start_small`](crate::init::start_small).
-///
-/// # Errors
-/// As [`start_servers`].
-pub async fn start_servers_with(
     nodes: Vec<&mut Server>,
     routers: Vec<&mut Server>,
     request: wire::InitRequest,

@@ -49,9 +49,9 @@ async fn a_later_start_keeps_the_engine_and_all_nodes_and_replaces_taken_ports()
     let dir = tempfile::tempdir().unwrap();
     let options = || Options::new("borough", dir.path());
     let first = Options { engine: Some("fjall".to_owned()), nodes: 4, ..options() };
-    let first = LocalCluster::prepare(first).unwrap();
+    let first = LocalCluster::prepare(first, None).unwrap();
     assert!(first.moved_ports.is_empty());
-    let second = LocalCluster::prepare(options()).unwrap();
+    let second = LocalCluster::prepare(options(), None).unwrap();
     assert_eq!(second.nodes.len(), 4);
     assert_eq!(second.nodes[&4].args, ["--engine=fjall"]);
     assert_eq!(second.moved_ports.len(), 9, "the first cluster still holds its ports");
@@ -63,7 +63,7 @@ async fn a_later_start_keeps_the_engine_and_all_nodes_and_replaces_taken_ports()
 async fn a_separate_router_stands_in_for_the_embedded_ones_of_removed_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let zones = Zones::new(2, Duration::ZERO).unwrap();
-    let mut cluster = LocalCluster::prepare_in(Options::new("borough", dir.path()), Some(zones)).unwrap();
+    let mut cluster = LocalCluster::prepare(Options::new("borough", dir.path()), Some(zones)).unwrap();
     assert!(cluster.new_stand_ins().is_empty());
     cluster.embedded_router = true;
     cluster.apply_layout().unwrap();

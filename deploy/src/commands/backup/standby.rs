@@ -61,7 +61,7 @@ async fn promote(
     };
     let observer = |event| output.show(event);
     let promoted =
-        Box::pin(Standby::new(&connection.client, &observer).promote_with(storage.as_ref(), force)).await?;
+        Box::pin(Standby::new(&connection.client, &observer).promote(storage.as_ref(), force)).await?;
     let (cut, time) = (promoted.restored.cut, format_time(promoted.restored.time_ms));
     let mut text =
         format!("{}promoted at cut {cut} of {time}", if promoted.repeated { "already " } else { "" });

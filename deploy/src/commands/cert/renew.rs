@@ -110,7 +110,8 @@ fn usable_admin(dir: &Path) -> Result<Held> {
              `borough cert admin --force --dir {}`",
             quoted(&dir.to_string_lossy())
         );
-        let renewal = ca::renewal::sign(dir, &admin.current(), now_ms()).context("cannot renew admin.crt")?;
+        let renewal = ca::renewal::sign(dir, &admin.current(), now_ms(), RENEWAL_MS)
+            .context("cannot renew admin.crt")?;
         admin.adopt(&renewal);
     }
     Ok(admin)
@@ -129,7 +130,7 @@ fn sign(dir: &Path, renewable: &[Certificate], time_ms: u64) -> Vec<Certificate>
             renewals.push(old.clone());
             continue;
         }
-        match ca::renewal::sign(dir, old, time_ms) {
+        match ca::renewal::sign(dir, old, time_ms, RENEWAL_MS) {
             Ok(renewal) => renewals.push(renewal),
             Err(error) => warn(&format!("cannot renew the certificate {:?}: {error:#}", old.subject)),
         }

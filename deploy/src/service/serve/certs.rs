@@ -249,7 +249,7 @@ impl Certs {
         days: u32,
         purpose: &str,
     ) -> Result<(Invitation, PathBuf)> {
-        let (node_cert, node_key) = ca::named_node_pair(&self.0, address, names, days)?;
+        let (node_cert, node_key) = ca::node_pair(&self.0, address, names, days)?;
         let id = HEXLOWER.encode(&key_digest(&leaf(&node_cert)?.der));
         create_private(&self.file(INVITED))?;
         let folder = self.file(INVITED).join(address);
@@ -313,7 +313,7 @@ impl Certs {
         if old.not_after_ms / 1000 >= (now_ms + lasts_ms) / 1000 {
             return Ok(Some(old.pem()));
         }
-        match ca::renewal::sign_for(&self.0, &old, now_ms, lasts_ms) {
+        match ca::renewal::sign(&self.0, &old, now_ms, lasts_ms) {
             Ok(renewal) => {
                 ca::write(&held.path, &renewal.pem(), ca::PUBLIC)?;
                 Ok(Some(renewal.pem()))

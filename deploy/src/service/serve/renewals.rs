@@ -159,7 +159,7 @@ fn sign_for_cluster(dir: &Directory, local: &InProcess) -> Vec<Result<()>> {
 }
 
 fn sign(dir: &Directory, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result<Certificate> {
-    let renewal = ca::renewal::sign_for(&dir.certs().0, old, now_ms, lasts_ms)
+    let renewal = ca::renewal::sign(&dir.certs().0, old, now_ms, lasts_ms)
         .with_context(|| format!("cannot renew the certificate {:?}", old.subject))?;
     let object = old.subject.as_str();
     let until = format_time(renewal.not_after_ms);

@@ -7,6 +7,58 @@ use proptest::prelude::*;
 
 use super::*;
 
+/// A lower bound on the moves of any plan that is equally even. It is the sum of:
+///
+/// - the replicas above the replication factor, which are removed, and
+/// - the replicas that open nodes must receive. That is the larger of two counts: those that groups need (to
+///   replace one on a leaving node, a missing one, or one in an overfull zone), and those that open nodes
+///   lack for their even share. If nothing is removed, the second count equals the first plus what open nodes
+///   hold above their share.
+///
+/// The even share is total / nodes, rounded down or up. With named zones it is computed per zone, from the
+/// zone totals that [`plan`] chooses. Without named zones the plan has the fewest moves and meets this bound,
+/// except in two cases that each cost one more move:
+/// - a replica must move, but the nodes below their share already hold its group or are needed for other such
+///   replicas;
+/// - a replica must be removed, but none of its group's replicas is on a node above its share.
+fn moves_lower_bound(cluster: &Cluster) -> usize {
+    let map = Map::of(cluster);
+    let needs = map.needs(cluster);
+    let mut totals = vec![0; map.zones.len()];
+    let mut counts = vec![0; map.places.len()];
+    let mut dropped = 0;
+    let mut forced = 0;
+    for (need, targets) in needs.iter().zip(map.targets(&needs)) {
+        dropped += need.dropped;
+        let mut more = need.open_wanted();
+        for at in &targets {
+            if let Some(total) = totals.get_mut(map.zone_of(*at)) {
+                *total += 1;
+            }
+        }
+        for (zone, held) in map.by_zone(&need.open) {
+            let most = map.limits(need, zone).1.saturating_sub(map.in_zone(&need.keep, zone));
+            more = more.saturating_sub(held.min(most));
+        }
+        forced += more;
+        for at in &need.open {
+            if let Some(count) = counts.get_mut(*at) {
+                *count += 1;
+            }
+        }
+    }
+    let mut deficit = 0;
+    for (zone, total) in map.zones.iter().zip(totals) {
+        let held = zone.open.iter().filter_map(|at| counts.get(*at).copied());
+        let mut held: Vec<usize> = held.collect();
+        held.sort_unstable_by_key(|count| Reverse(*count));
+        let (floor, odd) = (total / held.len().max(1), total % held.len().max(1));
+        let even = (0..held.len()).map(|at| floor + usize::from(at < odd));
+        deficit += held.iter().zip(even).map(|(held, even)| even.saturating_sub(*held)).sum::<usize>();
+    }
+    dropped + forced.max(deficit)
+}
+
 fn node(id: u64, zone: &str, standing: Standing) -> Node {
     Node { id: NodeId(id), zone: zone.into(), standing }
 }
@@ -310,7 +362,7 @@ fn clusters(zones: std::ops::Range<usize>, closed: u32) -> impl Strategy<Value =
 }
 
 fn planned(cluster: &Cluster) -> (Plan, Cluster) {
-    let plan = plan(cluster);
+    let plan = plan(cluster, &[]);
     let after = apply(cluster, &plan).unwrap_or_else(|error| panic!("{error}\n{cluster:?}\n{plan:?}"));
     (plan, after)
 }
@@ -413,7 +465,7 @@ proptest! {
     #[test]
     fn leader_zones_get_a_replica_and_the_leaders(cluster in clusters(2..6, 0)) {
         let listed = ["z1", "typo", "z0", "z1"].map(str::to_owned);
-        let first = plan_in(&cluster, &listed);
+        let first = plan(&cluster, &listed);
         let after = apply(&cluster, &first).unwrap();
         let names = zones(&cluster);
         let known: Vec<&str> = ["z1", "z0"].into_iter().filter(|name| names.contains(name)).collect();
@@ -431,29 +483,29 @@ proptest! {
                 prop_assert_eq!(zone(&cluster, leader), *best);
             }
         }
-        prop_assert_eq!(plan_in(&after, &listed), Plan { short: first.short, ..Plan::default() });
+        prop_assert_eq!(plan(&after, &listed), Plan { short: first.short, ..Plan::default() });
     }
 
     #[test]
     fn plans_with_leader_zones_and_silent_nodes_come_to_rest(cluster in clusters(2..6, 2)) {
         let listed = ["z1", "z0"].map(str::to_owned);
-        let after = apply(&cluster, &plan_in(&cluster, &listed)).unwrap();
+        let after = apply(&cluster, &plan(&cluster, &listed)).unwrap();
         prop_assert!(after.groups.iter().all(|group| group.replicas.len() <= cluster.replication_factor));
-        prop_assert_eq!(plan_in(&after, &listed).moves, vec![]);
+        prop_assert_eq!(plan(&after, &listed).moves, vec![]);
     }
 
     #[test]
     fn a_misspelt_leader_zone_changes_nothing(cluster in clusters(0..5, 1)) {
-        prop_assert_eq!(plan_in(&cluster, &["typo".to_owned()]), plan(&cluster));
+        prop_assert_eq!(plan(&cluster, &["typo".to_owned()]), plan(&cluster, &[]));
     }
 
     #[test]
     fn a_second_plan_is_empty(cluster in clusters(0..5, 1)) {
         let (first, after) = planned(&cluster);
-        let second = plan(&after);
+        let second = plan(&after, &[]);
         prop_assert_eq!(second, Plan { short: first.short, ..Plan::default() });
         prop_assert_eq!(moves_lower_bound(&after), 0);
-        prop_assert_eq!(spread_leaders(&after), vec![]);
+        prop_assert_eq!(spread_leaders(&after, &[], |_, _| true), vec![]);
     }
 
     #[test]
@@ -467,14 +519,14 @@ proptest! {
             }))
         })
     ) {
-        prop_assert_eq!(plan(&cluster), plan(&shuffled));
-        prop_assert_eq!(spread_leaders(&cluster), spread_leaders(&shuffled));
+        prop_assert_eq!(plan(&cluster, &[]), plan(&shuffled, &[]));
+        prop_assert_eq!(spread_leaders(&cluster, &[], |_, _| true), spread_leaders(&shuffled, &[], |_, _| true));
         prop_assert_eq!(moves_lower_bound(&cluster), moves_lower_bound(&shuffled));
     }
 
     #[test]
     fn leaders_are_even_with_the_fewest_transfers(cluster in clusters(0..5, 1)) {
-        let transfers = spread_leaders(&cluster);
+        let transfers = spread_leaders(&cluster, &[], |_, _| true);
         let count = transfers.len() as i128;
         let after = apply(&cluster, &Plan { transfers, ..Plan::default() });
         let after = after.unwrap_or_else(|error| panic!("{error}"));
@@ -679,7 +731,7 @@ fn the_silent_replica_is_the_one_to_drop() {
     let mut nodes = open_nodes(4);
     nodes[1].standing = Standing::Closed;
     let groups = vec![group(1, 5, &[1, 2, 3, 4])];
-    let plan = plan(&Cluster { replication_factor: 3, nodes, groups });
+    let plan = plan(&Cluster { replication_factor: 3, nodes, groups }, &[]);
     let drop = Move { group: GroupId(1), from: Some(NodeId(2)), to: None, bytes: 0 };
     assert_eq!(plan.moves, [drop]);
 }
@@ -719,7 +771,7 @@ fn leaders_go_where_the_load_is_low() {
     // less load.
     let cluster = Cluster { replication_factor: 3, nodes: open_nodes(3), groups };
     assert_eq!(range(lead(&cluster).into_iter()), 2);
-    let transfers = spread_leaders(&cluster);
+    let transfers = spread_leaders(&cluster, &[], |_, _| true);
     assert_eq!(transfers.len(), 1);
     assert_eq!((transfers[0].from, transfers[0].to), (NodeId(1), NodeId(3)));
 }
@@ -727,10 +779,10 @@ fn leaders_go_where_the_load_is_low() {
 #[test]
 fn malformed_input_does_not_panic() {
     let empty = Cluster { replication_factor: 0, nodes: vec![], groups: vec![] };
-    assert_eq!(plan(&empty), Plan::default());
+    assert_eq!(plan(&empty, &[]), Plan::default());
     assert_eq!((moves_lower_bound(&empty), cannot_leave(&empty, NodeId(1))), (0, None));
     let mut groups = vec![group(1, 1, &[5, 5, 6]), group(2, 1, &[])];
     groups[0].load = f64::NAN;
     let nobody = Cluster { replication_factor: 3, nodes: vec![], groups };
-    assert_eq!(plan(&nobody), Plan { short: vec![GroupId(1)], ..Plan::default() });
+    assert_eq!(plan(&nobody, &[]), Plan { short: vec![GroupId(1)], ..Plan::default() });
 }

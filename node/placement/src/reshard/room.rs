@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use borough_proto::shard_count::room_to_grow;
 use borough_proto::{NodeId, ShardId, wire};
 
-use super::{
-    Cause, Observed, bytes_of, copy_bytes, disk_per_byte, due_under, is_on_fjall, lacks_shards, rules,
-};
+use super::{Cause, Observed, bytes_of, copy_bytes, disk_per_byte, due, is_on_fjall, lacks_shards, rules};
 use crate::PlacementConfig;
 use crate::observe::size_of_replica;
 
@@ -125,9 +123,8 @@ pub fn shortage(
     let map = catalog.map.as_ref()?;
     let (rules, is_borrowed) = (rules(map, observed, settings), borrowed(catalog, map));
     let [usual, bytes_max] = [false, true].map(|has_room| rules.bytes_max(map.shards.len(), has_room));
-    let due = lacks_shards(map, &rules)
-        .then(|| due_under(catalog, observed, settings, u64::MAX, |_| false))
-        .flatten();
+    let due =
+        lacks_shards(map, &rules).then(|| due(catalog, observed, settings, u64::MAX, |_| false)).flatten();
     let for_nodes = due.filter(|&(_, cause)| cause == Cause::IdleNodes).map(|(info, _)| info.id);
     let shortages = map.shards.iter().filter(|info| !is_borrowed(info)).filter_map(|info| {
         let (bytes, is_for_nodes) = (bytes_of(ShardId(info.id), observed), for_nodes == Some(info.id));

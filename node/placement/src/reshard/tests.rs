@@ -93,8 +93,14 @@ impl Cluster {
     }
 
     fn due(&self, now_ms: u64, figures: impl Fn(u32) -> (u64, f64)) -> Option<(u32, Cause)> {
-        due(&self.0, &self.observed(figures), SPLIT_BYTES, now_ms, |_| false)
-            .map(|(info, cause)| (info.id, cause))
+        due(
+            &self.0,
+            &self.observed(figures),
+            &crate::config::PlacementConfig { split_bytes: SPLIT_BYTES, ..Default::default() },
+            now_ms,
+            |_| false,
+        )
+        .map(|(info, cause)| (info.id, cause))
     }
 }
 

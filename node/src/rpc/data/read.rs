@@ -46,7 +46,7 @@ pub(super) async fn documents(
     deadline: Instant,
 ) -> Result<(Vec<wire::ReadItem>, LogIndex), Fault> {
     let read = |limit| async move {
-        let reading = shard.read_with(keys, read_time(shard), wait, limit);
+        let reading = shard.read(keys, read_time(shard), wait, limit);
         let (items, log_index) = with_deadline(deadline, reading).await?.map_err(read_failed)?;
         let cut = (items.len() < keys.len()).then_some(Cut { items: items.len(), wanted: keys.len() });
         Ok(Attempt { bytes: bytes_of(&items), result: (items, log_index), cut })
@@ -89,7 +89,7 @@ impl Reading<'_> {
         let read = |limit| async move {
             let lowered = lowered(scan.limit_bytes, limit);
             let within = wire::Scan { limit_bytes: lowered.unwrap_or(scan.limit_bytes), ..scan.clone() };
-            let scanning = shard.scan_with(within, read_time(shard), wait);
+            let scanning = shard.scan(within, read_time(shard), wait);
             let (items, more, log_index) = with_deadline(deadline, scanning).await?.map_err(read_failed)?;
             let cut = Cut { items: items.len(), wanted: page_size(scan.limit) };
             let reply = wire::ScanReply { items, more };
@@ -146,7 +146,7 @@ impl Reading<'_> {
         }
         if scan.select.is_none() && (scan.index == 0 || scan.count) {
             let wait = self.barrier(scan.freshness).await?;
-            let counting = shard.index_scan_with(&scan, read_time(shard), wait);
+            let counting = shard.index_scan(&scan, read_time(shard), wait);
             let (reply, log_index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
             return Ok((Answer::IndexScan(reply), log_index));
         }

@@ -208,8 +208,7 @@ impl<'a> PendingGroup<'a> {
         while ready.len() + detached.len() < READY_MAX
             && let Some(mut waiting) = self.reads.pop()
         {
-            let read =
-                leads.then(|| self.shard.read_now_within(&waiting.read.keys, now, waiting.room.credit()));
+            let read = leads.then(|| self.shard.read_now(&waiting.read.keys, now, waiting.room.credit()));
             let next = match read {
                 Some(Ok(ReadNow::Done(items, _) | ReadNow::Found(items)))
                     if items.len() < waiting.read.keys.len() || !waiting.room.fits(bytes_of(&items)) =>

@@ -29,7 +29,7 @@ use crate::raft::proposal;
 use crate::raft::tests::growth::{Running, boxed, config, until};
 use crate::raft::tests::runtime;
 use crate::shard::tests::Alone;
-use crate::shard::{Clock, Shard};
+use crate::shard::{Clock, Shard, Wait};
 use crate::state::tests::{command, merge, put, unit};
 use crate::state::txn::step_unit;
 use crate::transactions::{self, Leader};
@@ -466,9 +466,9 @@ async fn requests_in_flight_on_a_replica_that_moves_away_are_sent_elsewhere() {
     let count = wire::IndexScan { collection: other, count: true, ..Default::default() };
     let write = command(0, vec![unit(vec![put("locked", BODY)])]);
     let faults = [
-        shard.read(&key, 1, Clock::Leader).await.map_err(read_failed).err(),
-        shard.scan(scan, 1, Clock::Leader).await.map_err(read_failed).err(),
-        shard.index_scan(&count, 1, Clock::Leader).await.map_err(read_failed).err(),
+        shard.read(&key, 1, Wait::ForOutcomes(Clock::Leader), usize::MAX).await.map_err(read_failed).err(),
+        shard.scan(scan, 1, Wait::ForOutcomes(Clock::Leader)).await.map_err(read_failed).err(),
+        shard.index_scan(&count, 1, Wait::ForOutcomes(Clock::Leader)).await.map_err(read_failed).err(),
         transactions::write(leader, write, deadline).await.err(),
         // Pulls, backups and splits read this way.
         transactions::scan(leader, |storage| crate::state::load_header(&storage.space)).await.err(),

@@ -199,7 +199,9 @@ fn start_background(cluster: &Arc<Cluster>) {
     repeat(cluster, 500, |leader| async move { recovery::close_records(&leader).await });
     repeat(cluster, 2000, |leader| async move {
         let (header, limits) = (leader.machine().header(), SweepLimits::new(u64::MAX).documents_only());
-        let sweep = state::sweep_due(&leader.storage().space, &header, leader.now_ms(), limits, &[]).unwrap();
+        let sweep =
+            state::sweep_due(&leader.storage().space, &header, leader.now_ms(), limits, None, false, &[])
+                .unwrap();
         leader.propose(&mut wire::Command { sweep, ..Default::default() }, in_ms(1000)).await
     });
     repeat(cluster, 150, |Leader { cluster, shard, .. }| async move {

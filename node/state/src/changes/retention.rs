@@ -109,16 +109,7 @@ pub fn size_after<V: View + ?Sized>(
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged`.
-pub fn is_trim_due<V: View + ?Sized>(view: &V, header: Header, before_ms: u64) -> Result<bool, StoreError> {
-    is_trim_due_under(view, header, Rules::load(view, &header)?, before_ms)
-}
-
-/// [`is_trim_due`] for a caller that has the shard's rules, which grow with the recorded collections.
-///
-/// # Errors
-/// [`StoreError`] of the engine, or `Damaged`.
-#[doc(hidden)]
-pub fn is_trim_due_under<V: View + ?Sized>(
+pub fn is_trim_due<V: View + ?Sized>(
     view: &V,
     header: Header,
     rules: std::sync::Arc<Rules>,

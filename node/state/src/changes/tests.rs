@@ -52,7 +52,14 @@ fn shard_after(log: impl IntoIterator<Item = wire::Command>) -> Shard {
 
 /// What a leader does at `time_ms`.
 fn trim(shard: &mut Shard, time_ms: u64, before_ms: u64) {
-    while is_trim_due(&shard.view, Header { time_ms, ..shard.header() }, before_ms).unwrap() {
+    while is_trim_due(
+        &shard.view,
+        Header { time_ms, ..shard.header() },
+        Rules::load(&shard.view, &shard.header()).unwrap(),
+        before_ms,
+    )
+    .unwrap()
+    {
         shard.apply(task(time_ms, ChangeTask { trim_before_ms: Some(before_ms), ..Default::default() }));
     }
 }

@@ -13,7 +13,7 @@ use super::*;
 use crate::documents::copy::Selection;
 use crate::reshard::{source, target};
 use crate::tests::{Shard, command, delete, dump, merge, op, put};
-use crate::{SweepLimits, sweep_due_keeping};
+use crate::{SweepLimits, sweep_due};
 
 const HOUR_MS: u64 = 3_600_000;
 const START_MS: u64 = 100 * HOUR_MS;
@@ -35,7 +35,7 @@ fn padded(bytes: usize) -> String {
 /// Sweeps as a leader does, and returns the fair share.
 fn sweep(shard: &mut Shard, limits: KeyLimits, now_ms: u64) -> Option<u64> {
     for _ in 0..100 {
-        let Some(sweep) = sweep_due_keeping(
+        let Some(sweep) = sweep_due(
             &shard.view,
             &shard.header(),
             now_ms,
@@ -267,7 +267,7 @@ impl Cluster {
                 let reader = source::Reader { own: *own, wanted, header: from.header(), applied: from.index };
                 loop {
                     let (page, last) =
-                        reader.page(&from.view, target::cursor(&to.view, number).unwrap()).unwrap();
+                        reader.page(&from.view, target::cursor(&to.view, number).unwrap(), 0).unwrap();
                     to.apply(task(Task::Copy(wire::CopyPage { source: number, ..page })));
                     if last {
                         break;

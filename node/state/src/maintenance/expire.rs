@@ -87,22 +87,11 @@ pub struct Swept {
 
 /// The sweep that the leader should propose at `now_ms`, if there is anything to remove. The `deleted` collections
 /// are emptied one at a time. This reads the documents to be removed, and scans the shard's sessions.
+/// Idempotency records younger than `keys_age_min` are never evicted, and expired documents stay if `keep_expired`.
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged` when an entry cannot be read.
 pub fn sweep_due<V: View + ?Sized>(
-    view: &V,
-    header: &Header,
-    now_ms: u64,
-    limits: SweepLimits,
-    deleted: &[Range<u32>],
-) -> Result<Option<wire::Sweep>, StoreError> {
-    sweep_due_keeping(view, header, now_ms, limits, None, false, deleted)
-}
-
-/// Like [`sweep_due`], but idempotency records younger than `keys_age_min` are never evicted, and expired
-/// documents stay if `keep_expired`.
-pub fn sweep_due_keeping<V: View + ?Sized>(
     view: &V,
     header: &Header,
     now_ms: u64,

@@ -118,23 +118,11 @@ pub struct Reader {
 
 impl Reader {
     /// The page after the cursor `after`, and whether it ends the journal.
+    /// It has about `bytes` of stored records, if that is more than the smallest page has.
     ///
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn page<V: View + ?Sized>(
-        &self,
-        view: &V,
-        after: Bytes,
-    ) -> Result<(wire::CopyPage, bool), StoreError> {
-        self.page_of(view, after, 0)
-    }
-
-    /// [`Self::page`] with about `bytes` of stored records, if that is more than the smallest page has.
-    ///
-    /// # Errors
-    /// [`StoreError`] of the engine, or `Damaged`.
-    #[doc(hidden)]
-    pub fn page_of<V: View + ?Sized>(
         &self,
         view: &V,
         after: Bytes,

@@ -105,7 +105,7 @@ fn copy_through(
 ) -> (wire::CopyPage, bool) {
     let (id, header) = ((from.0.first >> 63) as u32, from.1.header());
     let reader = source::Reader { own: from.0, wanted: to.0, header, applied };
-    let (page, caught_up) = reader.page(&from.1.view, target::cursor(&to.1.view, id).unwrap()).unwrap();
+    let (page, caught_up) = reader.page(&from.1.view, target::cursor(&to.1.view, id).unwrap(), 0).unwrap();
     let page = wire::CopyPage { source: id, ..page };
     to.1.apply(task(RESHARD, Task::Copy(page.clone())));
     (page, caught_up)
@@ -482,7 +482,7 @@ fn pages_are_large_on_request_and_in_a_shard_above_the_usual_limit() {
         let header = Header { document_bytes: gib << 30, ..shard.header() };
         let reader =
             source::Reader { own: HashRange::ALL, wanted: HashRange::ALL, header, applied: shard.index };
-        reader.page_of(&shard.view, Bytes::new(), bytes).unwrap().0.records.len()
+        reader.page(&shard.view, Bytes::new(), bytes).unwrap().0.records.len()
     };
     assert_eq!([4, 16].map(|gib| records_in_a_page(gib, 0)), [7, 53]);
     assert_eq!([4, 16].map(|gib| records_in_a_page(gib, 128 << 10)), [14, 53]);

@@ -33,23 +33,11 @@ pub struct Selection {
     pub(super) first: u64,
 }
 
-/// What `pull` would find at `now_ms` if no document were locked or expired.
-///
-/// # Errors
-/// [`StoreError`] of the engine.
-pub fn peek<V: View + ?Sized>(
-    view: &V,
-    queue: &Queue,
-    pull: &wire::Pull,
-    now_ms: u64,
-) -> Result<Selection, StoreError> {
-    peek_unlocked(&mut Memory::default(), view, queue, pull, now_ms, &LockedJobs::default())
-}
-
-/// [`peek`] without the `locked` jobs. Only the pull itself reads documents, so it may find that some have expired.
+/// What `pull` would find at `now_ms`, without the `locked` jobs. Only the pull itself reads documents, so it may find
+/// that some have expired.
 ///
 /// Apply will rely on what this adds to `memory`, so `memory`, `view` and `queue` must all be as one batch has left them.
-pub fn peek_unlocked<V: View + ?Sized>(
+pub fn peek<V: View + ?Sized>(
     memory: &mut Memory,
     view: &V,
     queue: &Queue,

@@ -43,6 +43,16 @@ fn task(task: Task) -> wire::Command {
     wire::Command { subscription_task: Some(Box::new(task)), ..Default::default() }
 }
 
+/// A peek without remembered entries or locked jobs.
+pub(crate) fn peek_afresh(
+    view: &impl View,
+    queue: &Queue,
+    pull: &wire::Pull,
+    now_ms: u64,
+) -> Result<Selection, StoreError> {
+    peek(&mut crate::Memory::default(), view, queue, pull, now_ms, &LockedJobs::default())
+}
+
 fn pull(max: u32) -> wire::Pull {
     wire::Pull { max, bytes_max: u64::MAX, lease_ms: 10 }
 }
@@ -167,7 +177,7 @@ impl World {
                 && pending.lease.attempt >= MAX_ATTEMPTS
         };
         let expected: Vec<_> = self.pending.iter().filter(is_exhausted).cloned().collect();
-        let found = peek(&self.shard.view, &self.queue(), &pull(0), self.now_ms).unwrap().exhausted;
+        let found = peek_afresh(&self.shard.view, &self.queue(), &pull(0), self.now_ms).unwrap().exhausted;
         assert!(found.iter().map(Entry::last_lease).eq(expected.iter().map(|pending| pending.lease)));
         for Pending { event, lease, record, .. } in expected {
             let sort = event.to_string();

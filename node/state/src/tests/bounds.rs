@@ -29,7 +29,10 @@ fn a_sweep_ends_by_bytes_and_empties_one_collection_at_a_time() {
     let mut emptied = Vec::new();
     loop {
         let before = shard.header();
-        let Some(sweep) = sweep_due(&shard.view, &before, 10, limits, &[2..4, 5..6]).unwrap() else { break };
+        let Some(sweep) = sweep_due(&shard.view, &before, 10, limits, None, false, &[2..4, 5..6]).unwrap()
+        else {
+            break;
+        };
         assert!(sweep.collections.len() <= 1, "{sweep:?}");
         emptied.extend_from_slice(&sweep.collections);
         shard.apply(wire::Command { sweep: Some(sweep), ..command(10, vec![]) });

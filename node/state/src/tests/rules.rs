@@ -326,7 +326,9 @@ fn a_sweep_is_due_when_it_would_remove_something() {
         sessions_retention: Duration::from_millis(50),
     };
     let mut shard = Shard::default();
-    let due = |shard: &Shard, now_ms| sweep_due(&shard.view, &shard.header(), now_ms, limits, &[]).unwrap();
+    let due = |shard: &Shard, now_ms| {
+        sweep_due(&shard.view, &shard.header(), now_ms, limits, None, false, &[]).unwrap()
+    };
     assert_eq!(due(&shard, u64::MAX), None);
     shard.op(1000, ttl(put("a", "{}"), 10));
     assert_eq!(due(&shard, 1009), None);

@@ -41,7 +41,8 @@ impl Shard {
 
     fn sweep_at(&mut self, now_ms: u64) {
         while let Some(sweep) =
-            sweep_due(&self.view, &self.header(), now_ms, SweepLimits::new(u64::MAX), &[]).unwrap()
+            sweep_due(&self.view, &self.header(), now_ms, SweepLimits::new(u64::MAX), None, false, &[])
+                .unwrap()
         {
             self.apply(wire::Command { sweep: Some(sweep), ..command(now_ms, Vec::new()) });
         }

@@ -12,7 +12,8 @@ use borough_proto::wire::subscription_task::Task;
 use super::*;
 use crate::index::{Cursor, Index, Indexes, Tallies, Watch};
 use crate::store::{Space, VersionedSpace};
-use crate::subscriptions::{Queues, peek};
+use crate::subscriptions::Queues;
+use crate::subscriptions::tests::peek_afresh;
 use crate::{Emptied, SweepLimits, document_key, page, sweep_due};
 
 const ROUNDS: u64 = 20;
@@ -104,9 +105,16 @@ impl Replica {
             ..SweepLimits::new(u64::MAX)
         };
         let deleted = deleted..deleted + 1;
-        while let sweep @ Some(_) =
-            sweep_due(&self.space, &self.header(), self.now_ms, limits, std::slice::from_ref(&deleted))
-                .unwrap()
+        while let sweep @ Some(_) = sweep_due(
+            &self.space,
+            &self.header(),
+            self.now_ms,
+            limits,
+            None,
+            false,
+            std::slice::from_ref(&deleted),
+        )
+        .unwrap()
         {
             self.apply(wire::Command { sweep, ..Default::default() });
         }
@@ -287,7 +295,7 @@ fn pulls_skip_the_acknowledged_events_behind_a_stuck_one() {
         let queues = Queues::load(&replica.space).unwrap();
         for _ in 0..ROUNDS {
             assert_eq!(
-                peek(&replica.space, queues.get(1).unwrap(), &pull, replica.now_ms).unwrap().leased,
+                peek_afresh(&replica.space, queues.get(1).unwrap(), &pull, replica.now_ms).unwrap().leased,
                 1
             );
         }

@@ -15,20 +15,8 @@ use crate::index::Indexes;
 use crate::store::StoreError;
 use crate::{Apply, Header, View, excess_returns, keys, refused_at};
 
-/// Predicts what a unit does to unique values, without changing anything. `None` if it would be refused or replayed.
-///
-/// # Errors
-/// [`StoreError`] of the engine.
-pub fn rehearse<V: View + ?Sized>(
-    view: &V,
-    header: Header,
-    indexes: Arc<Indexes>,
-    unit: &wire::Unit,
-) -> Result<Option<Vec<wire::ValueChange>>, StoreError> {
-    Rehearsal::new(view, header, indexes, unit).run(&mut None)
-}
-
-/// [`rehearse`] in two steps, so that the caller can choose a thread for the second.
+/// Predicts what a unit does to unique values, without changing anything. It takes two steps, so that the caller can
+/// choose a thread for the second.
 #[doc(hidden)]
 pub struct Rehearsal<'a, V: View + ?Sized> {
     apply: Apply<'a, V>,
@@ -183,7 +171,8 @@ mod tests {
         let earlier = shard.header();
         shard.op(1, put("a", "{}"));
         for op in [delete("a"), put("a", r#"{"n":1}"#)] {
-            let changes = rehearse(&shard.view, earlier, Arc::default(), &unit(vec![op])).unwrap();
+            let changes =
+                Rehearsal::new(&shard.view, earlier, Arc::default(), &unit(vec![op])).run(&mut None).unwrap();
             assert_eq!(changes, Some(Vec::new()));
         }
     }

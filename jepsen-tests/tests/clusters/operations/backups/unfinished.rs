@@ -115,6 +115,9 @@ pub async fn begin(cluster: &Cluster, collection: &str, lease: Duration) -> Resu
     let nodes = connect(cluster.seeds(), None, None, HEAL_LIMIT)?;
     nodes.client.lease(collection, "restore", lease).await?;
     let info = wire::CollectionInfo { name: collection.to_owned(), ..Default::default() };
-    nodes.client.begin_restore(collection, vec![info], Vec::new()).await?;
+    nodes
+        .client
+        .begin_restore(collection, wire::BeginRestore { collections: vec![info], ..Default::default() })
+        .await?;
     Ok(())
 }

@@ -31,6 +31,14 @@ fn named(names: &[&str]) -> Vec<wire::CollectionInfo> {
     names.iter().map(|&name| wire::CollectionInfo { name: name.to_owned(), ..Default::default() }).collect()
 }
 
+fn begin(names: &[&str], replaces: Vec<u32>) -> wire::BeginRestore {
+    wire::BeginRestore { collections: named(names), replaces, ..Default::default() }
+}
+
+fn batch(fill: u64, step: u64, records: Vec<wire::CopyRecord>) -> wire::Install {
+    wire::Install { fill, step, records, ..Default::default() }
+}
+
 fn records(restore: &wire::Restore) -> Vec<wire::CopyRecord> {
     let collection = restore.collections.first().copied().unwrap_or_default();
     let record = wire::CopyRecord { collection, version: 1 << 40, body: "{}".into(), ..Default::default() };
@@ -89,12 +97,12 @@ async fn ends(cluster: &Cluster, client: &BackupClient) -> Result<()> {
 async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClient) -> Result<()> {
     let http = cluster.http();
     client.start_chain("chain", HOUR).await?;
-    let restore = client.begin_restore("copy", named(&["copy"]), Vec::new()).await?;
-    assert_eq!(client.begin_restore("copy", named(&["copy"]), Vec::new()).await?, restore);
-    client.install(restore.id, 0, 5, records(&restore)).await?;
+    let restore = client.begin_restore("copy", begin(&["copy"], Vec::new())).await?;
+    assert_eq!(client.begin_restore("copy", begin(&["copy"], Vec::new())).await?, restore);
+    client.install(batch(restore.id, 5, records(&restore))).await?;
     assert_eq!(client.progress(restore.id, 0).await?, 5);
     let foreign = records(&wire::Restore { collections: vec![1], ..restore.clone() });
-    ensure!(is_refused(&client.install(restore.id, 0, 6, foreign).await, "another shard or collection"));
+    ensure!(is_refused(&client.install(batch(restore.id, 6, foreign)).await, "another shard or collection"));
     assert_eq!(client.cut("chain").await?.definitions.unwrap_or_default().collections.len(), 1);
 
     until(HEAL_LIMIT, "the router's map", || http.get("/v1/copy/1").refused(ProblemType::Restoring)).await?;
@@ -116,7 +124,7 @@ async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClie
     ensure!(is_refused(&client.raise(restore.id, u64::MAX, 0).await, "out of range"));
     http.put("/v1/users/expiring?ttl=3600s", &json!({})).expect(201).await?;
     client.raise(restore.id, 1 << 40, u64::MAX).await?;
-    client.finish_restore(restore.id).await?;
+    client.finish_restore(restore.id, false).await?;
     http.get("/v1/users/expiring").expect(200).await?;
     http.put("/v1/copy/1", &json!({})).header("if-match", "\"10000000000\"").expect(200).await?;
     // The chain outlives the restore, and its next cut must copy the restored documents.
@@ -132,15 +140,15 @@ async fn a_restoring_collection_is_closed(cluster: &Cluster, client: &BackupClie
 
 async fn a_restore_replaces_all_or_nothing(cluster: &Cluster, client: &BackupClient) -> Result<()> {
     for (other, reason) in [("copy", "exists"), ("users", "same name"), ("No name", "not a valid")] {
-        ensure!(is_refused(&client.begin_restore("all", named(&["users", other]), vec![1]).await, reason));
+        ensure!(is_refused(&client.begin_restore("all", begin(&["users", other], vec![1])).await, reason));
         ensure!(client.map().await?.collection("users").is_some_and(|info| info.id == 1));
     }
     ensure!(client.has_documents(1).await?);
-    let first = client.begin_restore("all", named(&["users", "new"]), vec![1]).await?;
+    let first = client.begin_restore("all", begin(&["users", "new"], vec![1])).await?;
     cluster.http().delete("/admin/v1/collections/new").send().await?;
-    ensure!(is_refused(&client.finish_restore(first.id).await, "was deleted"));
-    ensure!(client.begin_restore("all", named(&["users", "new"]), Vec::new()).await?.id > first.id);
-    ensure!(is_refused(&client.install(first.id, 0, 1, records(&first)).await, "has ended"));
+    ensure!(is_refused(&client.finish_restore(first.id, false).await, "was deleted"));
+    ensure!(client.begin_restore("all", begin(&["users", "new"], Vec::new())).await?.id > first.id);
+    ensure!(is_refused(&client.install(batch(first.id, 1, records(&first))).await, "has ended"));
     Ok(())
 }
 
@@ -163,8 +171,8 @@ async fn only_admin_and_backup_tokens_are_accepted(cluster: &Cluster) -> Result<
     narrow.has_documents(1).await?;
     narrow.lease("narrow", "job", HOUR).await?;
     for result in [
-        narrow.begin_restore("narrow", named(&["narrow"]), Vec::new()).await.map(drop),
-        narrow.finish_restore(1).await,
+        narrow.begin_restore("narrow", begin(&["narrow"], Vec::new())).await.map(drop),
+        narrow.finish_restore(1, false).await,
         narrow.force_promotion(1).await,
         narrow.create_index(wire::IndexInfo::default()).await,
         narrow.set_changes(1, wire::Images::default()).await,
@@ -208,11 +216,11 @@ async fn a_cut_and_a_restore_survive_the_crash_of_a_leader() -> Result<()> {
     let changes = client.changes("chain", 0..=u64::MAX, &start, &through).next_batch().await?;
     assert_eq!(changes.into_iter().flatten().map(|record| record.id).collect::<Vec<_>>(), ["1"]);
 
-    let restore = client.begin_restore("copy", named(&["copy"]), Vec::new()).await?;
-    survives(&mut cluster, "page-installed", client.install(restore.id, 0, 1, records(&restore))).await?;
+    let restore = client.begin_restore("copy", begin(&["copy"], Vec::new())).await?;
+    survives(&mut cluster, "page-installed", client.install(batch(restore.id, 1, records(&restore)))).await?;
     assert_eq!(client.progress(restore.id, 0).await?, 1);
     client.raise(restore.id, 1 << 40, cut.time_ms).await?;
-    client.finish_restore(restore.id).await?;
+    client.finish_restore(restore.id, false).await?;
     let count = until(HEAL_LIMIT, "the collection", || http.get("/v1/copy:count").expect(200)).await?;
     assert_eq!(count.json()?.get("count"), Some(&json!(20)));
     Ok(())

@@ -94,7 +94,13 @@ impl Site {
         if let Some(running) = self.map().running_reshard() {
             changes = vec![self.reshard(running.id, Action::Commit(true))];
         } else if changes.is_empty()
-            && let Some((shard, _)) = reshard::due(&self.catalog, &observed, u64::MAX, stamp_ms, |_| false)
+            && let Some((shard, _)) = reshard::due(
+                &self.catalog,
+                &observed,
+                &crate::config::PlacementConfig { split_bytes: u64::MAX, ..Default::default() },
+                stamp_ms,
+                |_| false,
+            )
         {
             let start = reshard::start(self.map(), &observed, shard, false).unwrap();
             changes.push(self.reshard(0, Action::Start(start)));

@@ -42,7 +42,14 @@ fn observe(cluster: &Cluster, strain: Strain) -> Observed {
 }
 
 fn next(cluster: &Cluster, observed: &Observed) -> Option<(u32, Cause)> {
-    due(&cluster.0, observed, SPLIT_BYTES, 2, |_| false).map(|(info, cause)| (info.id, cause))
+    due(
+        &cluster.0,
+        observed,
+        &crate::config::PlacementConfig { split_bytes: SPLIT_BYTES, ..Default::default() },
+        2,
+        |_| false,
+    )
+    .map(|(info, cause)| (info.id, cause))
 }
 
 fn settings(first_split_bytes: Option<u64>) -> PlacementConfig {
@@ -154,7 +161,7 @@ fn a_large_shard_warns_and_then_splits_while_its_copy_fits() {
     let (mut cluster, settings) = (small(3), settings(Some(4000)));
     let state = |cluster: &Cluster, bytes, free| {
         let observed = on_disk(cluster, bytes, free);
-        let splits = due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some();
+        let splits = due(&cluster.0, &observed, &settings, 2, |_| false).is_some();
         (splits, room::shortage(&cluster.0, &observed, &settings).is_some())
     };
     assert_eq!([4000, 4001].map(|bytes| state(&cluster, bytes, GIB)), [(false, false), (true, false)]);
@@ -179,7 +186,7 @@ fn other_records_need_room_but_split_no_small_database() {
         let engine = StorageEngine::Fjall.into();
         let replicas = vec![wire::ReplicaReport { other_bytes: 9000, engine, ..Default::default() }];
         observed.report(wire::NodeReport { node: 2, disk_free_bytes, replicas, ..Default::default() });
-        due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some()
+        due(&cluster.0, &observed, &settings, 2, |_| false).is_some()
     };
     assert_eq!([30_000, 29_999].map(|free| splits(1000, free)), [false, true]);
     assert_eq!([GIB, 0].map(|free| splits(250, free)), [false, false]);
@@ -196,7 +203,7 @@ fn a_purge_hides_a_lack_of_room_only_by_the_copy_that_it_is_writing() {
         let mut observed = cluster.observed(|_| (1000, 0.0));
         let purge = Some(wire::PurgeReport { waits: waits.to_owned(), ..Default::default() });
         observed.report(wire::NodeReport { node: 2, disk_free_bytes, purge, ..Default::default() });
-        let splits = due_under(&cluster.0, &observed, &settings, 2, |_| false).is_some();
+        let splits = due(&cluster.0, &observed, &settings, 2, |_| false).is_some();
         (splits, room::shortage(&cluster.0, &observed, &settings).is_some())
     };
     let while_rewriting = [3000, 2999, 1999].map(|free| splits_and_warns(&cluster, "", free));

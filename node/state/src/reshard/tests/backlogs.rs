@@ -3,7 +3,8 @@
 use borough_proto::format;
 
 use super::*;
-use crate::subscriptions::{Queue, oldest_ms, peek};
+use crate::subscriptions::tests::peek_afresh;
+use crate::subscriptions::{Queue, oldest_ms};
 
 /// Events in each source. Together they are more than one step of a seek handles.
 const EVENTS: u64 = 700;
@@ -76,7 +77,7 @@ fn no_merge_or_split_fills_a_backlog_and_the_extra_room_ends_with_its_events() {
 fn seeks_and_the_oldest_time_are_exact_after_merges() {
     let (_, shard) = &mut merge(reshard(merge(halves()), &[LOW, HIGH]))[0];
     let oldest = |shard: &Shard| {
-        let found = peek(&shard.view, &queue(shard), &wire::Pull::default(), 0).unwrap().oldest_ms;
+        let found = peek_afresh(&shard.view, &queue(shard), &wire::Pull::default(), 0).unwrap().oldest_ms;
         assert_eq!(found, oldest_ms(&shard.view, &queue(shard)).unwrap());
         found
     };
@@ -145,5 +146,5 @@ fn a_wide_shard_leases_more_events_and_its_halves_keep_those_leases() {
     );
     with_factor(low, 1);
     low.op(1, put(&id_in(LOW), "{}"));
-    assert_eq!(peek(&low.view, &queue(low), &pull, 1).unwrap().leased, 2000);
+    assert_eq!(peek_afresh(&low.view, &queue(low), &pull, 1).unwrap().leased, 2000);
 }

@@ -42,7 +42,7 @@ impl World {
     /// What a leader and a worker do at `now_ms`. Leases last 10 ms.
     fn take_at(&mut self, now_ms: u64) -> Vec<wire::Lease> {
         self.now_ms = now_ms;
-        let cancelled = peek(&self.shard.view, &self.queue(), &pull(1000), now_ms).unwrap().cancelled;
+        let cancelled = peek_afresh(&self.shard.view, &self.queue(), &pull(1000), now_ms).unwrap().cancelled;
         self.run(Task::Release(wire::ReleaseJobs { cancelled }));
         let leases = self.run(Task::Pull(pull(1000))).leases;
         self.check_jobs();
@@ -289,7 +289,10 @@ fn a_workers_own_write_leaves_its_job_alone_and_delays_keep_the_attempts() {
         world.set(merge("a", r#"{"state":"failed"}"#));
         assert_eq!(world.queue().waiting, u64::from(attempt < MAX_ATTEMPTS));
     }
-    assert_eq!(peek(&world.shard.view, &world.queue(), &pull(1), world.now_ms).unwrap().exhausted.len(), 1);
+    assert_eq!(
+        peek_afresh(&world.shard.view, &world.queue(), &pull(1), world.now_ms).unwrap().exhausted.len(),
+        1
+    );
 }
 
 #[test]
@@ -357,7 +360,7 @@ fn a_job_waits_for_the_transaction_that_writes_its_document() {
         assert_eq!(world.work_at(100), ["checked"]);
         let locked = LockedJobs::new(&crate::txn::Table::load(&world.shard.view).unwrap(), &world.queue());
         let (queue, memory) = (world.queue(), &mut world.shard.memory);
-        let found = peek_unlocked(memory, &world.shard.view, &queue, &pull(10), 100, &locked).unwrap();
+        let found = peek(memory, &world.shard.view, &queue, &pull(10), 100, &locked).unwrap();
         assert!(found.ready.is_empty() && found.retry_at_ms.is_some(), "{found:?}");
         world.resolve(entry, commit);
         if commit {
@@ -524,7 +527,10 @@ fn an_unstarted_event_keeps_its_attempts_and_skips_the_retry_delay() {
             // This lease runs out.
             assert_eq!(world.take_at(now_ms + 5)[0].attempt, attempt);
         }
-        assert_eq!(peek(&world.shard.view, &world.queue(), &pull(1), 1000).unwrap().exhausted.len(), 1);
+        assert_eq!(
+            peek_afresh(&world.shard.view, &world.queue(), &pull(1), 1000).unwrap().exhausted.len(),
+            1
+        );
     }
 }
 

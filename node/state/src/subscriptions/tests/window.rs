@@ -38,7 +38,7 @@ impl World {
     /// As the leader does it, with the memory of apply.
     fn peek_at(&mut self, max: u32, now_ms: u64) -> Selection {
         let (queue, locked) = (self.queue(), LockedJobs::default());
-        peek_unlocked(&mut self.shard.memory, &self.shard.view, &queue, &pull(max), now_ms, &locked).unwrap()
+        peek(&mut self.shard.memory, &self.shard.view, &queue, &pull(max), now_ms, &locked).unwrap()
     }
 
     fn give_back(&mut self, leases: &[wire::Lease], delay_ms: Option<u64>) {
@@ -73,7 +73,7 @@ impl World {
         let entry = (self.shard.index, wire::Command { stamp_ms: now_ms, ..task(Task::Pull(pull(1))) });
         let counted = Counted { view: &self.shard.view, scanned: AtomicUsize::new(0) };
         let memory = &mut self.shard.memory;
-        peek_unlocked(memory, &counted, &queue, &pull(1), now_ms, &locked).unwrap();
+        peek(memory, &counted, &queue, &pull(1), now_ms, &locked).unwrap();
         let mut replies = apply_next(&counted, &|batch| counted.view.write(batch), memory, &[entry]);
         let outcome = replies.remove(0).units.remove(0).leases.unwrap();
         (outcome.leases[0].attempt, counted.scanned.load(Ordering::Relaxed))

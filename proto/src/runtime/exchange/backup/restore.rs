@@ -42,21 +42,9 @@ impl BackupClient {
     /// The result has their ids in the same order.
     ///
     /// # Errors
-    /// [`BackupError::Refused`] if a name belongs to a collection that is not in `replaces`.
+    /// [`BackupError::Refused`] if a name belongs to a collection that is not in `replaces`, or to a subscription of
+    /// another collection.
     pub async fn begin_restore(
-        &self,
-        name: &str,
-        collections: Vec<wire::CollectionInfo>,
-        replaces: Vec<u32>,
-    ) -> Result<wire::Restore, BackupError> {
-        self.begin_restore_of(name, wire::BeginRestore { collections, replaces, ..Default::default() }).await
-    }
-
-    /// [`Self::begin_restore`] with subscriptions.
-    ///
-    /// # Errors
-    /// Also [`BackupError::Refused`] if another collection has a subscription of the same name.
-    pub async fn begin_restore_of(
         &self,
         name: &str,
         begin: wire::BeginRestore,
@@ -128,19 +116,7 @@ impl BackupClient {
     ///
     /// # Errors
     /// [`BackupError`].
-    pub async fn install(
-        &self,
-        restore: u64,
-        slice: u64,
-        step: u64,
-        records: Vec<wire::CopyRecord>,
-    ) -> Result<(), BackupError> {
-        self.install_batch(wire::Install { fill: restore, slice, step, records, ..Default::default() }).await
-    }
-
-    /// [`Self::install`] with all fields of a batch.
-    #[doc(hidden)]
-    pub async fn install_batch(&self, mut batch: wire::Install) -> Result<(), BackupError> {
+    pub async fn install(&self, mut batch: wire::Install) -> Result<(), BackupError> {
         let (map, mut by_shard) = (self.map().await?, BTreeMap::<u32, Vec<_>>::new());
         for record in std::mem::take(&mut batch.records) {
             let (first, last) = record.hashes().into_inner();
@@ -226,16 +202,11 @@ impl BackupClient {
     }
 
     /// Opens the collections. This ends the cluster's backup chains, which lack the restored documents.
+    /// `is_copy` marks a restore under another name, which ends none.
     ///
     /// # Errors
     /// [`BackupError`].
-    pub async fn finish_restore(&self, restore: u64) -> Result<(), BackupError> {
-        self.finish_restore_as(restore, false).await
-    }
-
-    /// Like [`Self::finish_restore`]. `is_copy` marks a restore under another name, which closes no backup chain.
-    #[doc(hidden)]
-    pub async fn finish_restore_as(&self, restore: u64, is_copy: bool) -> Result<(), BackupError> {
+    pub async fn finish_restore(&self, restore: u64, is_copy: bool) -> Result<(), BackupError> {
         let change = wire::BackupChange {
             is_copy,
             action: Some(Action::FinishRestore(restore)),

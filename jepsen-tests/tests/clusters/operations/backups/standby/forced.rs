@@ -64,7 +64,15 @@ async fn a_partial_cut_is_promoted_with_sound_indexes() -> Result<()> {
         body: json!({"email": email}).to_string().into(),
         ..Default::default()
     });
-    client.install(restore.0.id, 99, 1, records.to_vec()).await?;
+    client
+        .install(wire::Install {
+            fill: restore.0.id,
+            slice: 99,
+            step: 1,
+            records: records.to_vec(),
+            ..Default::default()
+        })
+        .await?;
 
     let report = Box::pin(recover(&mut sites)).await?;
     ensure!(

@@ -28,7 +28,8 @@ async fn a_flood_of_the_router_causes_no_election() -> Result<()> {
     let node_args =
         vec!["--set=threads=1".to_owned(), format!("--set=raft.election-timeout-max={timeout_secs}s")];
     let defaults = Options::new(binary::path()?.to_owned(), dir.path());
-    let mut cluster = LocalCluster::prepare(Options { shards: 3, secure: true, node_args, ..defaults })?;
+    let mut cluster =
+        LocalCluster::prepare(Options { shards: 3, secure: true, node_args, ..defaults }, None)?;
     cluster.embedded_router = true;
     Box::pin(cluster.start_all()).await?;
     cluster.wait_ready(HEAL_LIMIT).await?;
