@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::ShardId;
-use borough_proto::format::Feature;
 use borough_proto::wire::reshard_change::Action;
 use borough_proto::wire::{self, catalog_command::Change, reshard_request::Call};
 use futures::StreamExt as _;
@@ -203,7 +202,6 @@ pub async fn plan(
 ) -> Result<Change, String> {
     let (map, id) = (node.map.get(), wanted.shard);
     let shard = map.shard(ShardId(id)).ok_or_else(|| format!("there is no shard {id}"))?;
-    Feature::Resharding.check_nodes(map.wire())?;
     let mut start = reshard::start(map.wire(), &node.control.observed.lock(), shard, wanted.merge)?;
     start.asked = cause.is_none();
     // An operator who asks for a split gets two halves.

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use borough_proto::exchange::cause::Cause;
-use borough_proto::format::Feature;
 use borough_proto::tls::renewal::RENEWAL_MS;
 use borough_proto::{token, wire};
 use futures::future::join_all;
@@ -37,9 +36,6 @@ impl wire::access_server::Access for AccessService {
         let (action, object) = match &mut change.action {
             Some(Action::CreateToken(info)) => {
                 token::check(info).map_err(|error| Status::invalid_argument(error.to_string()))?;
-                if token::has_narrow_right(info) {
-                    check_nodes(&self.0, Feature::NarrowRights)?;
-                }
                 ("create token", info.name.clone())
             }
             Some(Action::RevokeToken(name)) => {
@@ -81,16 +77,10 @@ impl wire::access_server::Access for AccessService {
     }
 }
 
-/// The catalog checks this too, but not if its leader is one of the older nodes.
-fn check_nodes(node: &Node, feature: Feature) -> Result<(), Status> {
-    feature.check_nodes(node.map.get().wire()).map_err(Status::failed_precondition)
-}
-
 async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate) -> Result<(), Status> {
     if revoked.key_sha256.len() != size_of::<token::Digest>() || revoked.subject.len() > SUBJECT_BYTES_MAX {
         return Err(Status::invalid_argument("the key's digest or the subject has a wrong length"));
     }
-    check_nodes(node, Feature::Revocation)?;
     revoked.revoked_ms = now_ms();
     // The catalog may drop a revocation that has expired, so it must outlast every renewal, also one on its way here.
     let key = token::Digest::try_from(&*revoked.key_sha256).unwrap_or_default();

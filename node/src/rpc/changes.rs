@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::memory::page_bytes;
-use borough_proto::format::Feature;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::wire::changes_reply::Result as Reply;
 use borough_proto::wire::changes_request::Call;
@@ -16,7 +15,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::data::{raise_format, read_failed};
+use super::data::read_failed;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::state::changes::{self, Query, Unreadable};
@@ -134,9 +133,6 @@ impl ChangesService {
         }
         if action == Action::Create && holds()?.iter().filter(|hold| hold.0 != name).count() >= HOLDS_MAX {
             return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
-        }
-        if !self.node.map.get().has(Feature::Changes) {
-            raise_format(&self.node, Feature::Changes.format(), deadline).await?;
         }
         let limits = shard.change_limits(&self.node.map.get(), &self.node.config.limits);
         let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };

@@ -53,7 +53,6 @@ use relay::Relay;
 pub(crate) use room::Origin;
 use room::{Outgoing, RequestMemory};
 use track::Tracked;
-pub(super) use write::raise_format;
 use write::{serve_steps, serve_subscription, serve_write};
 
 /// The most replies that one message's task queues at once. An [`Outbox`] must have room for more.

@@ -6,14 +6,13 @@ use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
-use borough_proto::wire::{self, Fault, FaultCode, catalog_command::Change, data_reply::Result as Answer};
+use borough_proto::wire::{self, Fault, FaultCode, data_reply::Result as Answer};
 use borough_proto::write::delete_all;
 use borough_proto::{ClusterMap, CollectionId, format};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::RequestMemory;
-use crate::control::meta_leader;
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
@@ -202,17 +201,6 @@ pub(super) async fn serve_steps(
     }
     let (reply, index) = participant::serve(&leader, steps, deadline).await?;
     Ok((Answer::Write(reply), index))
-}
-
-pub(in crate::rpc) async fn raise_format(node: &Arc<Node>, to: u32, deadline: Instant) -> Result<(), Fault> {
-    let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(to)) };
-    match meta_leader::propose(node, command, deadline).await {
-        Ok(reply) if reply.refused.is_empty() => Ok(()),
-        Ok(reply) => Err(Fault::new(FaultCode::OutdatedNode, reply.refused)),
-        Err(error) => {
-            Err(Fault::new(FaultCode::NotFresh, format!("failed to raise the data format: {error}")))
-        }
-    }
 }
 
 #[cfg(test)]

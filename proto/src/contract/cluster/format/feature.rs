@@ -1,6 +1,6 @@
 //! What each data format adds. Other code asks for a [`Feature`], so that only this module knows the numbers.
 
-use super::{V2, V3, V4, V5, V6, V7, V8, check_nodes_for};
+use super::{V2, V3, V4, V5, V6, V7, V8};
 use crate::{ClusterMap, wire};
 
 /// A capability, or a change of behaviour, that starts with some data format.
@@ -325,14 +325,6 @@ impl Feature {
     /// Whether data format `format` has it.
     pub const fn is_in(self, format: u32) -> bool {
         format >= self.format()
-    }
-
-    /// Checks that every node supports it, even if the cluster's format does not have it yet.
-    ///
-    /// # Errors
-    /// A message that names a node that is too old.
-    pub fn check_nodes(self, map: &wire::ClusterMap) -> Result<(), String> {
-        check_nodes_for(map, self.format())
     }
 }
 
