@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::fence::{Lineage, Run};
-use borough_proto::{NodeId, wire};
+use borough_proto::{NodeId, format, wire};
 
 use crate::fencing::{self, Refusal, probe};
 use crate::node::Node;
@@ -16,6 +16,10 @@ use borough_proto::membership::invitation_of;
 
 /// Every live node has reported to a new meta leader after this long.
 pub const REPORTS_DUE: Duration = Duration::from_secs(1);
+
+/// The refusal of a join or a watch.
+pub(crate) const TOO_OLD: &str =
+    "this process is older than release 0.7, and cannot work with this cluster; upgrade it";
 
 enum Decision {
     Admit,
@@ -31,6 +35,10 @@ pub async fn register(
     mut join: wire::JoinRequest,
 ) -> Option<wire::CatalogReply> {
     meta.read_index().await.ok()?;
+    let is_recent = format::supported_by(&join.version) >= format::OLDEST;
+    let Some(lineage) = join.runs.parse::<Lineage>().ok().filter(|_| is_recent) else {
+        return Some(wire::CatalogReply { refused: TOO_OLD.to_owned(), ..Default::default() });
+    };
     if has_unused_invitation(node, &join) {
         let answer = probe::ask(&node.peers, &join.addr, &wire::Probe::default()).await;
         if answer.and_then(|answer| answer.probe).is_none_or(|reply| reply.runs != join.runs) {
@@ -40,7 +48,7 @@ pub async fn register(
             )));
         }
     }
-    let lineage = std::mem::take(&mut join.runs).parse::<Lineage>().ok();
+    join.runs.clear();
     let record = record_of(node, &join);
     if let Some(record) = record.as_ref().filter(|_| fencing::is_enabled()) {
         match decide(node, &meta, record, &join, lineage).await {
@@ -87,20 +95,19 @@ fn record_of(node: &Node, join: &wire::JoinRequest) -> Option<wire::NodeInfo> {
     catalog.map?.nodes.into_iter().find(|info| info.id == id && info.state() != wire::NodeState::Removed)
 }
 
-/// `lineage` is absent when the process, or a seed that forwarded its request, is a version without fencing.
 async fn decide(
     node: &Node,
     meta: &Group,
     record: &wire::NodeInfo,
     join: &wire::JoinRequest,
-    lineage: Option<Lineage>,
+    lineage: Lineage,
 ) -> Decision {
     let (_, recorded) = Run::split_version(&record.version);
     let (_, joining) = Run::split_version(&join.version);
     if joining == recorded {
         return Decision::Admit;
     }
-    if lineage.is_some_and(|lineage| !lineage.descends_from(recorded)) {
+    if !lineage.descends_from(recorded) {
         return Decision::Refuse(Refusal::Superseded { node: record.id });
     }
     let answer = probe::ask(&node.peers, &record.addr, &wire::Probe::default()).await;

@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_proto::exchange::fence::{Headers, is_from_node};
-use borough_proto::{ClusterMap, NodeId, wire};
-use futures::Stream;
+use borough_proto::{ClusterMap, NodeId, format, wire};
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 use wire::catalog_command::Change;
 use wire::operate_request::Call;
 
+use crate::control::admission;
 use crate::control::bootstrap::init;
 use crate::control::meta_leader::{self, Asked, MetaError, Target};
 use crate::control::operate::operate;
@@ -42,7 +43,7 @@ impl ClusterService {
         }
         let command = wire::CatalogCommand { change: Some(change) };
         match meta_leader::propose(&self.0, command, Instant::now() + PATIENCE).await {
-            // Routers of every release repeat the call until their deadline.
+            // Routers repeat the call until their deadline.
             Ok(reply) if reply.too_early => Err(Status::unavailable(reply.refused)),
             result => result.map_err(|error| meta_status(&error)),
         }
@@ -106,9 +107,13 @@ impl wire::cluster_server::Cluster for ClusterService {
         if !request.cluster_id.is_empty() && held.epoch() > 0 && request.cluster_id != held.cluster_id() {
             return Err(Status::failed_precondition(format!("this is cluster {}", held.cluster_id())));
         }
+        // The commands of release 0.7 fetch a map without naming a format, just as routers before 0.4 do at their start.
+        let is_fetch = request.format == 0 && request.cluster_id.is_empty();
+        if request.format < format::OLDEST && !is_fetch {
+            return Err(Status::failed_precondition(admission::TOO_OLD));
+        }
         let known_epoch = if request.cluster_id.is_empty() { 0 } else { request.epoch };
-        // A node of release 0.1 does not sign its requests, and like its routers it names no format.
-        let takes_changes = !is_node && request.format != 0 && known_epoch == held.epoch();
+        let takes_changes = !is_node && known_epoch == held.epoch();
         let watching = Watching {
             node: Arc::clone(&self.0),
             map: self.0.map.watch(),
@@ -120,9 +125,13 @@ impl wire::cluster_server::Cluster for ClusterService {
         };
         let updates = futures::stream::unfold(watching, |mut watching| async move {
             let update = watching.next().await?;
-            Some((Ok(update), watching))
+            Some((Ok::<_, Status>(update), watching))
         });
-        let mut response = Response::<Self::WatchStream>::new(Box::pin(updates));
+        let mut response = Response::new(if is_fetch {
+            updates.take(1).map_ok(without_replicas).boxed()
+        } else {
+            updates.boxed()
+        });
         // The watcher checks this, so that it never adopts the map of a copied cluster.
         self.0.membership.addresses.signed(Headers::default()).write(response.metadata_mut());
         Ok(response)
@@ -262,12 +271,21 @@ impl wire::cluster_server::Cluster for ClusterService {
     }
 }
 
+/// Makes the map useless to a router.
+fn without_replicas(mut update: wire::MapUpdate) -> wire::MapUpdate {
+    update.leaders.clear();
+    for shard in update.full.iter_mut().flat_map(|map| &mut map.shards) {
+        shard.replicas.clear();
+    }
+    update
+}
+
 /// A watcher of the map and what it was sent.
 struct Watching {
     node: Arc<Node>,
     map: tokio::sync::watch::Receiver<Arc<ClusterMap>>,
     sent: Arc<ClusterMap>,
-    /// The epoch that a watching node has. Nodes of every release apply changes only to a whole map from the same
+    /// The epoch that a watching node has. Nodes apply changes only to a whole map from the same
     /// stream, and ignore empty updates before that.
     empty_through: Option<u64>,
     /// The update that reports no change. It is cached, because making it compares all definitions.
@@ -322,7 +340,6 @@ impl Watching {
 #[cfg(test)]
 mod tests {
     use borough_proto::exchange::fence::Lineage;
-    use futures::StreamExt as _;
     use wire::cluster_server::Cluster as _;
 
     use super::*;
@@ -341,7 +358,7 @@ mod tests {
         assert!(alone.node.map.offer(map(5)));
         let service = ClusterService(Arc::clone(&alone.node));
         let watch = async |headers: Headers, epoch: u64| {
-            let (cluster_id, format) = ("c".to_owned(), borough_proto::format::V7);
+            let (cluster_id, format) = ("c".to_owned(), format::V7);
             let request = wire::WatchRequest { epoch, cluster_id, format };
             service.watch(headers.request(request)).await.unwrap().into_inner().map(Result::unwrap)
         };
@@ -367,6 +384,27 @@ mod tests {
             let update = router.next().await.unwrap();
             assert_eq!((update.since, update.epoch, update.full), (since, 6, None));
         }
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_process_before_release_7_gets_no_map_that_it_could_serve_from() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let replicas = vec![wire::ReplicaInfo { id: 1, node: 1, ..Default::default() }];
+        let shards = vec![wire::ShardInfo { last: u64::MAX, replicas, ..Default::default() }];
+        let map = wire::ClusterMap { shards, ..map(5).wire().clone() };
+        assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        let service = ClusterService(Arc::clone(&alone.node));
+        let watch = async |cluster_id: &str, format: u32| {
+            let request = wire::WatchRequest { epoch: 0, cluster_id: cluster_id.to_owned(), format };
+            service.watch(Request::new(request)).await.map(Response::into_inner)
+        };
+        for (cluster_id, format) in [("", format::V6), ("c", format::V6), ("c", 0)] {
+            assert_eq!(watch(cluster_id, format).await.err().unwrap().message(), admission::TOO_OLD);
+        }
+        let fetched: Vec<_> = watch("", 0).await.unwrap().try_collect().await.unwrap();
+        let [wire::MapUpdate { full: Some(map), .. }] = &fetched[..] else { panic!("{fetched:?}") };
+        assert!(map.shards.len() == 1 && map.shards[0].replicas.is_empty(), "{map:?}");
         alone.end().await;
     }
 }
