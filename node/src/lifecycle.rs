@@ -1,5 +1,5 @@
-//! Start and stop: lock → check the identity with the cluster → recover the log → open the engine → open the groups → bind → join → ready;
-//! and back: hand leaderships over → answer what is in flight → flush → exit.
+//! Start and stop: lock → check the identity with the cluster → recover the log → open the engine → open the groups → bind → join →
+//! pass the gate → ready; and back: hand leaderships over → answer what is in flight → flush → exit.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,6 +20,7 @@ use crate::opening::Progress;
 
 mod admin_port;
 mod announce;
+mod gate;
 mod http2;
 mod in_process;
 mod open;

@@ -48,7 +48,7 @@ struct Held {
     epoch: u64,
     #[serde(default)]
     removed: bool,
-    /// Absent for format 1. Builds of that format refuse the unknown field instead of misreading the log.
+    /// Release 0.1 does not write it, and refuses the unknown field instead of misreading the log.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     needs_version_with_data_format: Option<u32>,
 }
@@ -131,14 +131,14 @@ impl Registry {
         write_damaged(dir, &damaged)
     }
 
-    /// Keeps versions that do not support `format` from opening the directory.
+    /// Keeps versions from opening the directory unless they support `format`, and [`format::OLDEST`] in any case.
     ///
     /// # Errors
     /// [`DataDirError`] when it cannot be written.
     pub fn record_format(&self, dir: &DataDir, format: u32) -> Result<(), DataDirError> {
         self.change(dir, |held| {
-            for held in held.values_mut().filter(|_| format > borough_proto::format::FIRST) {
-                held.needs_version_with_data_format = Some(format);
+            for held in held.values_mut() {
+                held.needs_version_with_data_format = Some(format.max(format::OLDEST));
             }
         })
     }
@@ -323,6 +323,18 @@ mod tests {
         assert_eq!((again.standing(replica), again.lost(&[])), (Standing::Held { epoch: 3 }, Vec::new()));
         again.removed(&dir, replica).unwrap();
         assert_eq!(Registry::open(&dir).unwrap().damaged(), []);
+    }
+
+    #[test]
+    fn a_directory_needs_at_least_format_7() {
+        let temp = tempfile::tempdir().unwrap();
+        let dir = DataDir::open(temp.path()).unwrap();
+        dir.write(FILE, br#"{"7":{"epoch":3}}"#).unwrap();
+        let recorded = [0, format::V6, format::V8].map(|format| {
+            Registry::open(&dir).unwrap().record_format(&dir, format).unwrap();
+            Registry::open(&dir).unwrap().held.lock()[&7].needs_version_with_data_format
+        });
+        assert_eq!(recorded, [format::V7, format::V7, format::V8].map(Some));
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use borough_proto::wire::revival_change::Choice;
 use borough_proto::wire::{self, NodeState, ReplicaRole, Survivor};
-use borough_proto::{NodeId, ShardId};
+use borough_proto::{NodeId, ShardId, format};
 
 use crate::catalog::revival::{lacks_quorum, obstacle};
 use crate::observe::{Health, Observed};
@@ -102,7 +102,8 @@ pub fn lost_shards(map: &wire::ClusterMap, observed: &Observed, nodes: &[u64]) -
         }
         shards.extend(is_lost.then_some(info.id));
     }
-    if shards.is_empty() && map.reviving().is_none() {
+    // Until the format has risen no replica moves, so only a revival can remove a node.
+    if shards.is_empty() && map.reviving().is_none() && map.format >= format::OLDEST {
         return Err("every shard has a quorum without these nodes; use `borough cluster remove`".to_owned());
     }
     Ok(shards)

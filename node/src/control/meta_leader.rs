@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use borough_proto::exchange::fence::FencedChannel;
 use borough_proto::exchange::leader::{Failure, call_leader, candidates};
-use borough_proto::format::Feature;
+use borough_proto::format::{Feature, OLDEST};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
@@ -180,15 +180,15 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
     }
 }
 
-/// The format rises only while every node is up with a version that supports it: a node that is down may be in the
-/// middle of a rollback.
+/// The format rises beyond [`OLDEST`] only while every node is up with a version that supports it: a node that is down
+/// may be in the middle of a rollback. Below it there is no rollback, so the catalog's own check is enough.
 async fn refuse_format(
     node: &Node,
     meta: &Group,
     command: &wire::CatalogCommand,
 ) -> Option<wire::CatalogReply> {
     let map = node.map.get();
-    if !format::is_raised_by(map.wire(), command) {
+    if map.wire().format < OLDEST || !format::is_raised_by(map.wire(), command) {
         return None;
     }
     hear_all(node, meta.view().term, admission::REPORTS_DUE).await;
@@ -210,7 +210,7 @@ fn refusal_by_nodes(
     format::refusal(map, command).or_else(|| format::refusal(&reported, command)).or_else(|| {
         let is_up = |id| observed.is_up(id) && observed.latest(id).is_some_and(|report| !report.leaving);
         let mut members = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
-        let down = members.find(|info| !is_up(NodeId(info.id)) && !format::gives_up(map, command, info.id))?;
+        let down = members.find(|info| !is_up(NodeId(info.id)))?;
         let refused = format!(
             "node {} ({}) is down, so its version cannot be confirmed; start or remove it before the data format can rise",
             down.id, down.addr
@@ -225,10 +225,10 @@ mod tests {
 
     #[test]
     fn a_rolled_back_node_blocks_the_format_before_it_has_registered() {
-        let (new, old) = ("0.3.0+f3.run", "0.1.0+f2.run");
+        let (new, old) = ("0.8.0+f8.run", "0.7.0+f7.run");
         let nodes = vec![wire::NodeInfo { id: 1, version: new.to_owned(), ..Default::default() }];
-        let map = wire::ClusterMap { format: 2, nodes, ..Default::default() };
-        let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(3)) };
+        let map = wire::ClusterMap { format: 7, nodes, ..Default::default() };
+        let command = wire::CatalogCommand { change: Some(Change::RaiseFormat(8)) };
         let refusal = |version: &str| {
             let mut observed = Observed::new(Duration::from_secs(600), Duration::from_secs(900));
             observed.report(wire::NodeReport { node: 1, version: version.to_owned(), ..Default::default() });

@@ -19,7 +19,7 @@ use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::http_api::EmbeddedRouter;
 use borough_proto::tls::{Certificate, Role, Stream};
 use borough_proto::token::{self, Digest};
-use borough_proto::{ClusterMap, NodeId, wire};
+use borough_proto::{ClusterMap, NodeId, format, wire};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
@@ -184,8 +184,14 @@ impl InProcess {
         self.open.get().filter(|open| !open.node.stop.is_cancelled())
     }
 
+    /// [`Self::running`], once the gate is open.
+    fn serving(&self) -> Result<&Open, String> {
+        let open = self.running().ok_or(NOT_RUNNING)?;
+        format::check_served(&open.node.map.get()).map(|()| open)
+    }
+
     async fn serve_read(&self, request: wire::DataRequest) -> Result<wire::DataReply, CallError> {
-        let open = self.running().filter(|_| only_reads(&request)).ok_or(CallError::NotSent)?;
+        let open = self.serving().ok().filter(|_| only_reads(&request)).ok_or(CallError::NotSent)?;
         let mut reading = pin!(open.data.answer_one(request));
         let reply = std::future::poll_fn(|cx| {
             let _inside = open.runtime.enter();
@@ -232,7 +238,7 @@ impl LocalNode for InProcess {
     }
 
     fn exchange(&self, requests: Requests<DataProtocol>) -> Result<Replies, Status> {
-        let open = self.running().ok_or_else(|| Status::unavailable(NOT_RUNNING))?;
+        let open = self.serving().map_err(Status::unavailable)?;
         let _inside = open.runtime.enter();
         Ok(open.data.answer_stream(requests.map(Ok).boxed(), Origin::ThisProcess))
     }

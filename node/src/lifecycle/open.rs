@@ -18,6 +18,7 @@ use super::{RunError, preflight};
 use crate::cache::Cache;
 use crate::config::{Config, EngineKind, memory};
 use crate::environment::Environment;
+use crate::fault::crash;
 use crate::fencing::survey::Survey;
 use crate::fencing::{self, Refusal, runs, seeds};
 use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
@@ -84,8 +85,7 @@ pub(super) async fn check(
     if let Some(tls) = &tls {
         tls.learn_revocations(&stored);
     }
-    let survey = preflight::check(config, dir, channel, identity.as_ref(), &lineage, &stored).await;
-    let survey = survey.map_err(|refusal| dir.error(refusal.to_string()))?;
+    let survey = preflight::check(config, dir, channel, identity.as_ref(), &lineage, &stored).await?;
     if survey.is_lost {
         return Err(dir.error(Refusal::GivenUp.to_string()).into());
     }
@@ -112,6 +112,9 @@ pub(super) async fn recover(
         "cache sizes"
     );
     let registry = Registry::open(&dir)?;
+    // Before the log and the engine get anything that releases before 0.7 would misread.
+    registry.record_format(&dir, stored.wire().format)?;
+    crash::reached("format-marked");
     let mut options = Options::from(&config.log);
     options.driver = environment.log;
     options.keeper = Some(Arc::clone(dir.keeper()));

@@ -8,6 +8,7 @@ use borough_proto::exchange::fence::Lineage;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::{RunError, gate};
 use crate::config::Config;
 use crate::fencing::survey::Survey;
 use crate::fencing::{self, Refusal, probe, seeds};
@@ -23,21 +24,24 @@ pub(super) async fn check(
     identity: Option<&Identity>,
     lineage: &Lineage,
     map: &ClusterMap,
-) -> Result<Survey, Refusal> {
+) -> Result<Survey, RunError> {
     let Some(identity) = identity.filter(|_| fencing::is_enabled()) else { return Ok(Survey::default()) };
     let peers =
         Peers::new(Arc::new(MapCell::default()), channel, TaskTracker::new(), CancellationToken::new());
     let addresses = probe::start_addresses(map, identity.node, &config.join);
     let answers = probe::ask_all(&peers, addresses, &identity.probe()).await;
     let survey = Survey::new(identity, lineage, map, &answers);
+    let refuse = |refusal: Refusal| RunError::DataDir(dir.error(refusal.to_string()));
     if let Some(refusal) = survey.refusal_at_start(identity, &config.seeds_besides(&config.own_address())) {
-        return Err(refusal);
+        return Err(refuse(refusal));
     }
     if seeds::may_be_second_cluster(config, dir, map, identity.node)
         && let Some(refusal) = survey.refusal_to_move(map, &answers, &config.join)
     {
-        return Err(refusal);
+        return Err(refuse(refusal));
     }
+    // A supervisor may try again, because the others may be about to stop.
+    gate::check_peers(map, &answers).map_err(RunError::Failed)?;
     for (addr, cluster) in &survey.foreign {
         tracing::warn!(addr, cluster, "ignoring an address that belongs to another cluster");
     }

@@ -227,6 +227,6 @@ where
         .add_service(cluster)
         .add_service(traffic)
         .prepare();
-    let inner = InterceptedService::new(routes, Fence(Arc::clone(node)));
+    let inner = InterceptedService::new(super::gate::guard(routes, map.clone()), Fence(Arc::clone(node)));
     http2::serve(server, incoming, Services::new(Authorize { inner, map }), node.stop.clone()).map(Ok)
 }

@@ -6,7 +6,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
-use super::RunError;
+use super::{RunError, gate};
 use crate::background::{
     changes, damage, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, scrub,
     subscriptions,
@@ -33,13 +33,13 @@ pub fn exit_on_panic(spared: Option<tokio::runtime::Id>) {
     }));
 }
 
-/// Starts the tasks and returns why the node cannot go on.
-pub(super) async fn run(node: &Arc<Node>) -> RunError {
-    // Until this first check, the disk counts as not full and as having no free bytes.
-    housekeeping::check_disk(node);
+/// A task's name, and its result.
+type Task = (&'static str, BoxFuture<'static, Result<(), String>>);
+
+/// What Raft, admission, map sync and the status need. These run at any data format.
+fn ungated_tasks(node: &Arc<Node>) -> Vec<Task> {
     let shared = || Arc::clone(node);
-    node.tasks.spawn(readiness::catch_up(shared()));
-    let loops: [(&str, BoxFuture<'static, Result<(), String>>); _] = [
+    vec![
         ("map apply", map_sync::apply(shared()).map(Ok).boxed()),
         ("map watch", map_sync::watch(shared()).map(Ok).boxed()),
         ("report", report::run(shared()).map(Ok).boxed()),
@@ -48,6 +48,20 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("reachability", crate::control::reach::run(shared()).map(Ok).boxed()),
         ("pings", crate::background::pings::run(shared()).map(Ok).boxed()),
         ("freshness", raft_timers::refresh_freshness(shared()).map(Ok).boxed()),
+        ("events", crate::background::events::run(shared()).map(Ok).boxed()),
+        ("health", health::log_changes(shared()).map(Ok).boxed()),
+        ("damage", damage::run(shared()).map(Ok).boxed()),
+        ("lost files", crate::background::lost_files::run(shared()).map(Ok).boxed()),
+        ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
+        ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
+        ("failure check", housekeeping::watch_failures(shared()).boxed()),
+    ]
+}
+
+/// These start once the node has passed the gate.
+fn gated_tasks(node: &Arc<Node>) -> Vec<Task> {
+    let shared = || Arc::clone(node);
+    vec![
         ("backup chains", crate::backup::chains::clean_up(shared()).map(Ok).boxed()),
         ("placement", drive::run(shared()).map(Ok).boxed()),
         ("confirmation", crate::background::confirm::run(shared()).map(Ok).boxed()),
@@ -60,38 +74,51 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("change feed", changes::run(shared()).map(Ok).boxed()),
         ("subscription maintenance", subscriptions::run(shared()).map(Ok).boxed()),
-        ("events", crate::background::events::run(shared()).map(Ok).boxed()),
-        ("health", health::log_changes(shared()).map(Ok).boxed()),
-        ("damage", damage::run(shared()).map(Ok).boxed()),
-        ("lost files", crate::background::lost_files::run(shared()).map(Ok).boxed()),
         ("engine conversion", crate::background::convert::run(shared()).map(Ok).boxed()),
         ("purge", crate::background::purge::run(shared()).map(Ok).boxed()),
         ("time repair", crate::background::time_repair::run(shared()).map(Ok).boxed()),
-        ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
         ("cache warming", crate::background::warm::run(shared()).map(Ok).boxed()),
         ("sizes", crate::background::sizes::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
-        ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),
-        ("failure check", housekeeping::watch_failures(shared()).boxed()),
         ("housekeeping", housekeeping::run(shared()).map(Ok).boxed()),
-    ];
+    ]
+}
+
+/// Runs the tasks until one ends, and returns its cause.
+async fn first_failure(node: &Arc<Node>) -> String {
+    let start = |tasks: Vec<Task>, failures: &FuturesUnordered<BoxFuture<'static, String>>| {
+        for (name, task) in tasks {
+            failures.push(Box::pin(node.tasks.spawn(task).map(move |ended| match ended {
+                Ok(Err(cause)) => cause,
+                Ok(Ok(())) => format!("the {name} task stopped unexpectedly"),
+                Err(error) => format!("the {name} task failed: {error}"),
+            })));
+        }
+    };
     let mut failures = FuturesUnordered::new();
-    for (name, task) in loops {
-        failures.push(node.tasks.spawn(task).map(move |ended| match ended {
-            Ok(Err(cause)) => cause,
-            Ok(Ok(())) => format!("the {name} task stopped unexpectedly"),
-            Err(error) => format!("the {name} task failed: {error}"),
-        }));
+    start(ungated_tasks(node), &failures);
+    tokio::select! {
+        Some(cause) = failures.next() => return cause,
+        () = Box::pin(gate::pass(node)) => {}
     }
+    start(gated_tasks(node), &failures);
+    failures.next().await.unwrap_or_default()
+}
+
+/// Starts the tasks and returns why the node cannot go on.
+pub(super) async fn run(node: &Arc<Node>) -> RunError {
+    // Until this first check, the disk counts as not full and as having no free bytes.
+    housekeeping::check_disk(node);
+    node.tasks.spawn(readiness::catch_up(Arc::clone(node)));
     let refusal = tokio::select! {
-        Some(cause) = failures.next() => return RunError::Failed(cause),
+        cause = first_failure(node) => return RunError::Failed(cause),
         Err(refusal) = join::until_admitted(node) => return match refusal {
             join::Refusal::Tls(reason) => RunError::Security(reason),
             join::Refusal::Other(reason) => RunError::Refused(reason),
         },
         error = super::security::watch(node) => return error,
-        refusal = peer_watch::run(shared()) => refusal,
+        refusal = peer_watch::run(Arc::clone(node)) => refusal,
         () = node.membership.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
     };
     node.disk.dir.error(refusal.to_string()).into()

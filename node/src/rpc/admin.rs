@@ -70,6 +70,8 @@ pub(crate) fn obstacle(node: &Node) -> Option<String> {
         "the node is leaving"
     } else if node.membership.identity.get().is_none() {
         "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
+    } else if let Err(why) = borough_proto::format::check_served(&node.map.get()) {
+        return Some(why);
     } else if !node.membership.ready.load(Ordering::Relaxed) {
         "the node is starting"
     } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {

@@ -1,4 +1,5 @@
-//! Raises the catalog's data format when a command first needs it.
+//! Raises the catalog's data format. Up to format 7, every command that first needs a format does so; beyond it, only
+//! `RaiseFormat` may.
 
 use borough_proto::format::{self, Feature};
 use borough_proto::wire::backup_change::Action::{BeginRestore, BeginRound, BuildIndexes, ForcePromotion};
@@ -132,8 +133,7 @@ pub fn refusal(map: &wire::ClusterMap, command: &wire::CatalogCommand) -> Option
 }
 
 /// Whether `command` starts a revival that removes `node`, which then never runs again in any version.
-#[doc(hidden)]
-pub fn gives_up(map: &wire::ClusterMap, command: &wire::CatalogCommand, node: u64) -> bool {
+fn gives_up(map: &wire::ClusterMap, command: &wire::CatalogCommand, node: u64) -> bool {
     let Some(Change::Revival(change)) = &command.change else { return false };
     let Some(wire::revival_change::Action::Start(start)) = &change.action else { return false };
     start.nodes.contains(&node) && super::revival::obstacle(map, &start.nodes).is_none()

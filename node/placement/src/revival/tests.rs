@@ -5,7 +5,7 @@ use std::time::Duration;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::revival_change::{Action, Start, Switch};
 use borough_proto::wire::{MoveStep, OperationState, ReplicaRole};
-use borough_proto::{ClusterMap, format, key};
+use borough_proto::{ClusterMap, key};
 
 use super::*;
 use crate::catalog::revival::GAP;

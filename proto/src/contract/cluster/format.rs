@@ -1,11 +1,10 @@
 //! Data formats: which log entries and records a cluster may contain.
 //!
 //! An older node would skip fields that it does not know and diverge from its peers (I5). So the catalog records a
-//! format, which rises with `borough cluster upgrade` or when a newer feature is first used, and never falls. Until
-//! then an upgrade can be rolled back.
+//! format, which never falls. Until `borough cluster upgrade` raises it, an upgrade can be rolled back.
 //!
-//! Code outside this module names no format. It asks whether a format has the `Feature` that
-//! it needs.
+//! Apply and the readers of stored data understand every format. All other code assumes [`OLDEST`], and asks only for
+//! the `Feature`s that are newer.
 
 mod feature;
 mod index;
@@ -37,6 +36,10 @@ pub const V7: u32 = 7;
 /// The format of release 0.8.
 pub const V8: u32 = 8;
 
+/// What to do about a cluster that stays below [`OLDEST`].
+pub(crate) const RISE_REMEDY: &str =
+    "start every node with this release, or run `borough cluster revive ID` for those that are lost for good";
+
 /// The format of the cluster with this map.
 pub fn of(map: &ClusterMap) -> u32 {
     map.wire().format.max(FIRST)
@@ -48,19 +51,27 @@ pub fn supported_by(version: &str) -> u32 {
     format().unwrap_or(FIRST)
 }
 
-/// Checks that the cluster has reached [`OLDEST`].
+/// Checks that the cluster has reached [`OLDEST`]. The empty map has no format to object to.
 ///
 /// # Errors
-/// A message that says what the cluster waits for.
+/// A message that says what the cluster waits for, and what to do.
 pub fn check_served(map: &ClusterMap) -> Result<(), String> {
-    if of(map) >= OLDEST {
+    if of(map) >= OLDEST || map.epoch() == 0 {
         return Ok(());
     }
+    let cause = match too_old_for(map.wire(), OLDEST) {
+        Some(node) => format!("waits for node {} ({}); {RISE_REMEDY}", node.id, node.addr),
+        None => "needs a meta leader".to_owned(),
+    };
     Err(format!(
-        "the cluster has data format {}, and serves data once its nodes have raised that to {OLDEST}; \
-         `borough doctor` says what they wait for",
+        "the cluster has data format {} and serves no data until it has risen to {OLDEST}; that {cause}",
         of(map)
     ))
+}
+
+fn too_old_for(map: &wire::ClusterMap, format: u32) -> Option<&wire::NodeInfo> {
+    let mut members = map.nodes.iter().filter(|node| node.state() != wire::NodeState::Removed);
+    members.find(|node| supported_by(&node.version) < format)
 }
 
 /// Checks that every node supports `format`.
@@ -71,8 +82,7 @@ pub fn check_nodes_for(map: &wire::ClusterMap, format: u32) -> Result<(), String
     if map.format >= format {
         return Ok(());
     }
-    let mut members = map.nodes.iter().filter(|node| node.state() != wire::NodeState::Removed);
-    match members.find(|node| supported_by(&node.version) < format) {
+    match too_old_for(map, format) {
         Some(node) => Err(format!(
             "node {} ({}) runs a version that is too old for data format {format}; upgrade it first",
             node.id, node.addr

@@ -60,11 +60,16 @@ pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeSt
     data_format(report, found.data_format);
 }
 
-/// Only a warning: a cluster stays at its format on purpose for as long as a rollback must be possible.
+/// The previous format is only a warning: a cluster stays at it on purpose for as long as a rollback must be possible.
 fn data_format(report: &mut Report, found: Option<u32>) {
     report.check("data format");
     let state = match found {
         Some(format::CURRENT..) => return,
+        Some(found @ ..format::OLDEST) => {
+            let problem =
+                format!("the cluster has data format {found}, and serves no data until that has risen");
+            return report.add(Error, problem, format::RISE_REMEDY);
+        }
         Some(found) => format!("the cluster has data format {found}"),
         None => "the router is too old to report the data format".to_owned(),
     };
