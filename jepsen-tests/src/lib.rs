@@ -9,7 +9,6 @@
 //! | `JEPSEN_BIN` | the binary to test; else the one in the target directory, built when it is missing or out of date |
 //! | `JEPSEN_PRELOAD` | the library for faults of disk and clocks; else built likewise |
 //! | `JEPSEN_OTHER_BIN` | another build of it, for the nemesis `upgrade` |
-//! | `JEPSEN_BIN_0_1` to `JEPSEN_BIN_0_7` | the binaries of releases 0.1 to 0.7, for tests of upgrades |
 //! | `BOROUGH_ENGINE` | handed on to the nodes |
 //! | `JEPSEN_CASE` | run only the cases whose name contains this |
 //! | `JEPSEN_KEEP` | keep the data directories and logs |

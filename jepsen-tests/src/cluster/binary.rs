@@ -81,15 +81,6 @@ pub fn named(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).filter(|name| !name.is_empty()).map(PathBuf::from)
 }
 
-/// The binary of a release such as `0.1`, which `JEPSEN_BIN_0_1` names.
-///
-/// # Errors
-/// When the variable is not set.
-pub fn release(number: &str) -> anyhow::Result<PathBuf> {
-    let variable = format!("{BINARY}_{}", number.replace('.', "_"));
-    named(&variable).with_context(|| format!("{variable} is not set"))
-}
-
 /// Whether `path` is a file that can be run.
 ///
 /// # Errors
