@@ -13,13 +13,15 @@ CLIENTS = Path(__file__).resolve().parents[2] / "client"
 PROGRAM_SECONDS = 300
 
 
-def run(command: Sequence[str | Path], folder: Path, **variables: str) -> list[str]:
-    """The command's fault, if it has one."""
+def run(command: Sequence[str | Path], folder: Path, prints: str = "", **variables: str) -> list[str]:
+    """The command's fault, if it has one. Its output must contain `prints`."""
     env = environment(**variables)
     done = subprocess.run(
         command, cwd=folder, input="", capture_output=True, text=True, env=env, timeout=PROGRAM_SECONDS, check=False
     )
-    return [f"exit code {done.returncode}: {done.stdout}{done.stderr}"] if done.returncode else []
+    if done.returncode:
+        return [f"exit code {done.returncode}: {done.stdout}{done.stderr}"]
+    return [] if prints in done.stdout else [f"{prints!r} is missing from {done.stdout!r}"]
 
 
 def rust(borough: Path, program: Path) -> Iterator[str]:

@@ -27,7 +27,7 @@ from pathlib import Path
 
 from cluster import START_SECONDS, environment, server
 from programs import PROGRAM_SECONDS, run
-from stored_data import replay
+from stored_data import replay, upgrade
 
 MACHINES = ("machine-1", "machine-2", "machine-3")
 SETTINGS = ("--set", "admin-listen=127.0.0.1:0", "--set", "router.drain-delay=0s")
@@ -36,7 +36,7 @@ DATA_DIR_REFUSED = 74
 
 @contextlib.contextmanager
 def reserved(network: str) -> Iterator[None]:
-    """Waits for any other run of this check, because the certificates fix the machines' addresses."""
+    """Waits for any other run of this check, because the stored files fix the machines' addresses."""
     deadline = time.monotonic() + PROGRAM_SECONDS
     with socket.socket(socket.AF_UNIX) as lock:
         while True:
@@ -84,3 +84,4 @@ def faults(borough: Path, release: Path) -> Iterator[str]:
         urls.append(start("machine-4", "--join", directory / "unused.invite"))
         for url in urls:
             yield from (f"{url}: {fault}" for fault in replay(url, expected["calls"], opener))
+        yield from upgrade(borough, directory, **admin)

@@ -21,12 +21,15 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from cluster import OPENER, call, dev, environment
+from cluster import OPENER, START_SECONDS, call, dev, environment
 from programs import run
 
 CONVERSIONS = ("sled-to-fjall", "fjall-to-sled")
 LARGE_TEXT_LENGTH = 300_000
 PULL_SECONDS = 30
+# The data format that older data reaches by itself. Only `cluster upgrade` raises it further.
+MIGRATED_FORMAT = 7
+CHECK = f"cluster check --wait-seconds {START_SECONDS}"
 
 
 def faults(borough: Path, release: Path, name: str) -> Iterator[str]:
@@ -64,6 +67,7 @@ def documents(borough: Path, directory: Path, engine: str, expected: Any) -> Ite
         for collection in ("posts", "sessions", "users"):
             if call(f"{url}/admin/v1/collections/{collection}").status != 200:
                 yield f"collection {collection} is missing"
+        yield from upgrade(borough, directory, BOROUGH_ROUTER=url)
 
 
 def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterator[str]:
@@ -95,12 +99,19 @@ def cluster(borough: Path, directory: Path, name: str, expected: Any) -> Iterato
             yield from run([borough, *job], directory)
             if not (directory / expected["nextCut"]).exists():
                 yield "the backup did not continue its chain"
+        yield from upgrade(borough, directory, BOROUGH_ROUTER=url)
+
+
+def upgrade(borough: Path, directory: Path, **variables: str) -> Iterator[str]:
+    """The cluster must have reached `MIGRATED_FORMAT`, and its replicas must agree before and after it leaves that."""
+    for line, prints in ((CHECK, ""), ("cluster upgrade", f"from {MIGRATED_FORMAT} to "), (CHECK, "")):
+        yield from (f"{line}: {fault}" for fault in run([borough, *line.split()], directory, prints, **variables))
 
 
 def backup(borough: Path, directory: Path, engine: str, expected: Any) -> Iterator[str]:
     with dev(borough, directory / "restored", engine, expected.get("restoreInto", ())) as url:
-        command = [borough, "restore", "--json", "--from", "backup", "--router", url, *expected.get("restore", ())]
-        failed = run(command, directory)
+        command = ["restore", "--json", "--from", "backup", "--router", url, *expected.get("restore", ())]
+        failed = run([borough, *command], directory)
         lacks = expected.get("backupLacks")
         # The restore must fail for that collection, and for nothing else.
         if lacks and not (failed and re.search(rf'"notRestored":\[{{[^{{}}]*"name":"{lacks}"[^{{}}]*}}]', failed[0])):
@@ -147,6 +158,8 @@ def replay(url: str, requests: list[Any], opener: urllib.request.OpenerDirector 
         want = request["want"]
         # The data was written in the year 2100, and a purge's time is not believed while it lies in the future.
         want["body"].pop("erasedThrough", None)
+        if "dataFormat" in want["body"]:
+            want["body"]["dataFormat"] = MIGRATED_FORMAT
         response = call(url + request["path"], request["method"], request["send"], request["headers"], opener)
         found = {"status": response.status, "body": {key: response.json().get(key) for key in want["body"]}}
         if "headers" in want:
