@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::ticker;
 use crate::certificates::{FILE, caller_roles, decode};
-use crate::node::Node;
+use crate::node::{Membership, Node};
 use crate::{blocking, clock, health};
 
 const EVERY: Duration = Duration::from_secs(1);
@@ -71,9 +71,9 @@ pub(crate) fn merge(node: &Node, known: wire::KnownCertificates) {
 }
 
 /// Takes `renewal` if a CA of this node has signed it for a known certificate.
-pub(crate) fn offer(node: &Node, renewal: &Certificate) {
-    if let Some(tls) = &node.membership.tls {
-        node.membership.certificates.lock().offer(renewal, tls.current().cas());
+pub(crate) fn offer(membership: &Membership, renewal: &Certificate) {
+    if let Some(tls) = &membership.tls {
+        membership.certificates.lock().offer(renewal, tls.current().cas());
     }
 }
 

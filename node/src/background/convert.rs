@@ -19,7 +19,7 @@ use super::housekeeping::{reserve_on_sled, stored_bytes};
 use super::ticker;
 use crate::config::EngineKind;
 use crate::fault::crash;
-use crate::node::Node;
+use crate::node::{Disk, Node, Reports};
 use crate::pause::Pause;
 use crate::placement::conversion::shortage;
 use crate::raft::Group;
@@ -75,35 +75,38 @@ pub(crate) async fn run(node: Arc<Node>) {
         let started = Instant::now();
         match convert_next(&node, assignment).await {
             Ok(NodeConversion::Unfinished) => {
-                report(&node, assignment, wire::ConversionReport::default());
+                report(&node.reports, assignment, wire::ConversionReport::default());
                 ticks.reset_immediately();
             }
             Ok(NodeConversion::Finished) => {
-                report(&node, assignment, wire::ConversionReport { done: true, ..Default::default() });
+                report(
+                    &node.reports,
+                    assignment,
+                    wire::ConversionReport { done: true, ..Default::default() },
+                );
                 node.reports.send_now.notify_one();
             }
             Err(reason) => {
                 pause =
                     Some(RetryPause { assignment, until: Instant::now() + PAUSE.after(started.elapsed()) });
-                report_waiting(&node, assignment, reason);
+                report_waiting(&node.reports, assignment, reason);
             }
         }
     }
 }
 
 /// Sets what the node's next reports to the meta leader say about the conversion.
-fn report(node: &Node, assignment: Assignment, progress: wire::ConversionReport) {
-    *node.reports.conversion.lock() =
-        Some(wire::ConversionReport { operation: assignment.operation, ..progress });
+fn report(reports: &Reports, assignment: Assignment, progress: wire::ConversionReport) {
+    *reports.conversion.lock() = Some(wire::ConversionReport { operation: assignment.operation, ..progress });
 }
 
 /// Reports why the conversion waits, and logs the reason unless the last report had the same.
-fn report_waiting(node: &Node, assignment: Assignment, reason: String) {
-    let is_new = node.reports.conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
+fn report_waiting(reports: &Reports, assignment: Assignment, reason: String) {
+    let is_new = reports.conversion.lock().as_ref().is_none_or(|last| last.waits != reason);
     if is_new {
         tracing::warn!(%reason, "the conversion to another engine waits");
     }
-    report(node, assignment, wire::ConversionReport { waits: reason, ..Default::default() });
+    report(reports, assignment, wire::ConversionReport { waits: reason, ..Default::default() });
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
@@ -120,7 +123,7 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
     if !unconverted.is_empty() {
         check_disk_space(node, target, unconverted.iter().map(|group| replica_bytes(node, group)))?;
     }
-    set_target(node, Arc::clone(&engines), target).await?;
+    set_target(&node.disk, Arc::clone(&engines), target).await?;
     node.share_engine_cache(&node.map.get());
     unconverted
         .retain(|group| group.state.damage.get().is_none() && !node.disk.registry.is_damaged(group.replica));
@@ -140,8 +143,8 @@ async fn convert_next(node: &Arc<Node>, assignment: Assignment) -> Result<NodeCo
     }
 }
 
-async fn set_target(node: &Node, engines: Arc<ConvertibleEngine>, target: EngineKind) -> Result<(), String> {
-    let keeper = Arc::clone(node.disk.dir.keeper());
+async fn set_target(disk: &Disk, engines: Arc<ConvertibleEngine>, target: EngineKind) -> Result<(), String> {
+    let keeper = Arc::clone(disk.dir.keeper());
     let result = blocking(move || engines.set_target(target, &keeper)).await?;
     result.map_err(|error| error.to_string())
 }
@@ -182,7 +185,7 @@ async fn convert_replica(
         conversion = burst.conversion;
         crash::reached(if conversion.is_committed() { "replica-converted" } else { "replica-converting" });
         let copied_bytes = conversion.copied_bytes();
-        report(node, assignment, wire::ConversionReport { copied_bytes, ..Default::default() });
+        report(&node.reports, assignment, wire::ConversionReport { copied_bytes, ..Default::default() });
         result = match burst.result {
             Err(error) if error.is_dropped() => break,
             Err(error) => Err(failed(error)),

@@ -8,8 +8,8 @@ use borough_proto::ReplicaId;
 use tokio::time::Instant;
 
 use super::ticker;
-use crate::node::Node;
 use crate::node::damage::{group_of, is_only_copy};
+use crate::node::{Disk, Node};
 use crate::registry::Damaged;
 use crate::store::{Engine as _, remove_moved_aside};
 
@@ -31,7 +31,7 @@ pub(crate) async fn run(node: Arc<Node>) {
             }
         }
         if may_have_moved_files && damaged.is_empty() {
-            remove_moved_files(&node).await;
+            remove_moved_files(&node.disk).await;
         }
         may_have_moved_files = !damaged.is_empty();
     }
@@ -89,8 +89,8 @@ async fn tend(node: &Node, replica: ReplicaId, record: &Damaged) -> bool {
 }
 
 /// Deletes logs and engines that were moved aside whole.
-async fn remove_moved_files(node: &Node) {
-    let dir = node.disk.dir.path().to_owned();
+async fn remove_moved_files(disk: &Disk) {
+    let dir = disk.dir.path().to_owned();
     let removing = move || remove_moved_aside(&dir);
     if let Ok(Err(error)) = crate::blocking::run(removing).await {
         tracing::warn!(%error, "failed to delete damaged files");

@@ -11,7 +11,7 @@ use borough_proto::wire::{self, Fault};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use crate::node::Node;
+use crate::node::{Admission, Node};
 use crate::pace::StepSize;
 use crate::pause::Pause;
 use crate::state::index::{HiddenSearch, Index, with_released_claims};
@@ -118,7 +118,7 @@ async fn build(node: &Arc<Node>) {
             let Some(index) = leader.machine().indexes.load().by_id(index.info.id).cloned() else { continue };
             let key = (leader.id(), index.info.id);
             let mut size = before.remove(&key).unwrap_or_else(|| step_size(&index.info));
-            worked |= take_turn(node, &leader, &index, &mut size).await;
+            worked |= take_turn(&node.admission, &leader, &index, &mut size).await;
             sizes.insert(key, size);
         }
         if !(measure(node).await || worked) {
@@ -168,8 +168,8 @@ fn step_size(info: &wire::IndexInfo) -> StepSize {
 }
 
 /// Returns whether there was a step to take.
-async fn take_turn(node: &Node, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
-    let (pacer, started) = (&node.admission.pacer, Instant::now());
+async fn take_turn(admission: &Admission, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
+    let (pacer, started) = (&admission.pacer, Instant::now());
     let allowance = pacer.allowance();
     let (mut documents, mut count) = (size.within(allowance.step()), 1);
     if !(allowance.has_requests || index.info.has_claims()) {
@@ -233,7 +233,7 @@ async fn search_hidden(node: &Arc<Node>) {
         for (leader, index) in led_indexes(node, is_unchecked) {
             let known = leader.machine().hidden_keys.lock().get(&index.info.id).map(|found| found.violations);
             if known != Some(0) && leader.map().has(Feature::ReferenceArrays) {
-                logged(search_shard(node, &leader, &index).await);
+                logged(search_shard(&node.admission, &leader, &index).await);
             }
         }
         sleep(SEARCH_PAUSE.after(started.elapsed())).await;
@@ -241,12 +241,12 @@ async fn search_hidden(node: &Arc<Node>) {
 }
 
 /// Makes one paced pass over the reference's documents, and keeps the result for the node's reports.
-async fn search_shard(node: &Node, leader: &Leader, index: &Arc<Index>) -> Result<(), Fault> {
+async fn search_shard(admission: &Admission, leader: &Leader, index: &Arc<Index>) -> Result<(), Fault> {
     let mut search = HiddenSearch::default();
     while !search.is_done {
         let (index, now_ms, started) = (Arc::clone(index), leader.now_ms(), Instant::now());
         search = scan(leader, move |storage| search.step(&storage.space, &index.info, now_ms)).await?;
-        node.admission.pacer.idle_after(started).await;
+        admission.pacer.idle_after(started).await;
     }
     leader.machine().hidden_keys.lock().insert(index.info.id, search.found);
     Ok(())

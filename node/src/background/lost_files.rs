@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::ticker;
-use crate::node::Node;
+use crate::node::{Disk, Node};
 use crate::pause::Pause;
 use crate::store::Engine as _;
 
@@ -18,26 +18,26 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// Restores lost files for the last time, when the node stops. Blocks. Closing the log then waits for its files.
-pub(crate) fn restore_all(node: &Node) {
-    restore_log_and_small_files(node);
-    restore_engine(node);
+pub(crate) fn restore_all(disk: &Disk) {
+    restore_log_and_small_files(disk);
+    restore_engine(disk);
 }
 
-async fn repeat(node: &Arc<Node>, restore: fn(&Node) -> bool) {
+async fn repeat(node: &Arc<Node>, restore: fn(&Disk) -> bool) {
     let mut ticks = ticker(CHECK_EVERY);
     while node.stop.run_until_cancelled(ticks.tick()).await.is_some() {
         let (node, started) = (Arc::clone(node), tokio::time::Instant::now());
-        if let Ok(false) = crate::blocking::run(move || restore(&node)).await {
+        if let Ok(false) = crate::blocking::run(move || restore(&node.disk)).await {
             ticks.reset_after(CHECK_EVERY + PAUSE.after(started.elapsed()));
         }
     }
 }
 
-fn restore_log_and_small_files(node: &Node) -> bool {
-    node.disk.wal.restore_files();
-    node.disk.dir.keeper().restore_small_files()
+fn restore_log_and_small_files(disk: &Disk) -> bool {
+    disk.wal.restore_files();
+    disk.dir.keeper().restore_small_files()
 }
 
-fn restore_engine(node: &Node) -> bool {
-    node.disk.engine.restore_files(node.disk.dir.keeper())
+fn restore_engine(disk: &Disk) -> bool {
+    disk.engine.restore_files(disk.dir.keeper())
 }

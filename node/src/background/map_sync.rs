@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::identity::DataDirError;
 use crate::map;
-use crate::node::Node;
+use crate::node::{Disk, Node};
 
 const RETRY: Duration = Duration::from_millis(200);
 const CALL_MAX: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub async fn apply(node: Arc<Node>) {
         let map = Arc::clone(&maps.borrow_and_update());
         if map.epoch() > 0 && node.membership.identity.get().is_some() {
             // First kept, then acted on: after a restart the node must not know an older map than its replicas do.
-            let result = match store_if_changed(&node, &map, &mut kept) {
+            let result = match store_if_changed(&node.disk, &map, &mut kept) {
                 Ok(()) => node.reconcile(&map).await,
                 Err(error) => Err(format!("failed to store the cluster map: {error}")),
             };
@@ -50,9 +50,9 @@ pub async fn apply(node: Arc<Node>) {
     }
 }
 
-fn store_if_changed(node: &Node, map: &ClusterMap, kept: &mut u64) -> Result<(), DataDirError> {
+fn store_if_changed(disk: &Disk, map: &ClusterMap, kept: &mut u64) -> Result<(), DataDirError> {
     if map.epoch() != *kept {
-        map::store(&node.disk.dir, map)?;
+        map::store(&disk.dir, map)?;
         *kept = map.epoch();
     }
     Ok(())

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::fencing::survey::Survey;
 use crate::fencing::{self, Refusal, probe};
-use crate::node::Node;
+use crate::node::{Membership, Node};
 
 /// Between rounds until the node is admitted.
 const SEARCH_EVERY: Duration = Duration::from_millis(250);
@@ -32,7 +32,7 @@ pub async fn run(node: Arc<Node>) -> Refusal {
         };
         admitted |= node.is_admitted();
         let map = node.map.get();
-        if admitted && is_replaced(&node, &map, &own.addr) {
+        if admitted && is_replaced(&node.membership, &map, &own.addr) {
             return Refusal::Superseded { node: identity.node.get() };
         }
         let seeds = node.config.seeds_besides(&own.addr);
@@ -79,10 +79,10 @@ pub async fn run(node: Arc<Node>) -> Refusal {
 }
 
 /// Whether `map` records another process as this node.
-fn is_replaced(node: &Node, map: &ClusterMap, addr: &str) -> bool {
-    match Run::recorded(map, node.node_id()) {
-        Some(run) => !node.membership.lineage.descends_from(Some(run)),
-        None => map.node(node.node_id()).is_some_and(|record| record.addr != addr),
+fn is_replaced(membership: &Membership, map: &ClusterMap, addr: &str) -> bool {
+    match Run::recorded(map, membership.node_id()) {
+        Some(run) => !membership.lineage.descends_from(Some(run)),
+        None => map.node(membership.node_id()).is_some_and(|record| record.addr != addr),
     }
 }
 

@@ -16,7 +16,7 @@ use super::housekeeping::check_disk;
 use super::strain::Meter;
 use super::ticker;
 use crate::control::reports::take_report;
-use crate::node::Node;
+use crate::node::{Membership, Node};
 use crate::raft::Group;
 use crate::shard::ShardMachine;
 use crate::{clock, quotas, readiness, state};
@@ -226,7 +226,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     let voters_behind: Vec<u64> = readiness::voters_behind(node).into_iter().map(ReplicaId::get).collect();
     let catching_up = !voters_behind.is_empty() || !node.membership.has_caught_up.load(Ordering::Relaxed);
     wire::NodeReport {
-        certificate_invalid: has_invalid_certificate(node),
+        certificate_invalid: has_invalid_certificate(&node.membership),
         catching_up,
         voters_behind,
         unreachable,
@@ -253,10 +253,10 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
     }
 }
 
-fn has_invalid_certificate(node: &Node) -> bool {
+fn has_invalid_certificate(membership: &Membership) -> bool {
     let (exposure, now_ms) = (borough_proto::metrics::recorder::exposure(), clock::now_ms());
     exposure.certificates.iter().any(|certificate| certificate.expires_ms <= now_ms)
-        || node.membership.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
+        || membership.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
 }
 
 /// What this node says about itself, to the meta leader and to routers.

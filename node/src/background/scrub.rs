@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use self::schedule::Schedule;
 use super::ticker;
-use crate::node::Node;
+use crate::node::{Admission, Node};
 use crate::raft::Group;
 use crate::raft::log_storage::intact;
 use crate::store::Engine as _;
@@ -73,7 +73,7 @@ async fn pass(node: &Node, schedule: &Schedule) {
         }
         verify_engine(node, replica).await;
         if let Some(group) = node.groups.replica(replica) {
-            verify_log(node, &group).await;
+            verify_log(&node.admission, &group).await;
         }
     }
     tracing::info!(ms = started.elapsed().as_millis(), "scrub finished");
@@ -83,7 +83,7 @@ async fn pass(node: &Node, schedule: &Schedule) {
 /// Calls `step` on a blocking thread until it returns `None`, pausing after each call for the bytes that it has read,
 /// unless somebody waits for the result.
 async fn paced<T: Send + 'static, E: Send + 'static>(
-    node: &Node,
+    admission: &Admission,
     work: T,
     step: fn(&mut T) -> Result<Option<usize>, E>,
     is_awaited: impl Fn() -> bool,
@@ -96,8 +96,8 @@ async fn paced<T: Send + 'static, E: Send + 'static>(
         let Ok(Some(bytes)) = stepped else { return Some((work, stepped.map(drop))) };
         metrics::counter!(BYTES).increment(bytes as u64);
         if !is_awaited() {
-            node.admission.pacer.idle_after_chore(started).await;
-            node.admission.pacer.wait(bytes).await;
+            admission.pacer.idle_after_chore(started).await;
+            admission.pacer.wait(bytes).await;
         }
     }
 }
@@ -107,7 +107,7 @@ async fn verify_engine(node: &Node, replica: ReplicaId) {
     let listing = crate::blocking::run(move || engine.verify(replica));
     let Ok(mut steps) = listing.await else { return };
     while let Some((rest, Err((space, error)))) =
-        paced(node, steps, |steps| steps.next().transpose(), || false).await
+        paced(&node.admission, steps, |steps| steps.next().transpose(), || false).await
     {
         steps = rest;
         let group = node.groups.replica(space.replica);
@@ -118,7 +118,7 @@ async fn verify_engine(node: &Node, replica: ReplicaId) {
     }
 }
 
-async fn verify_log(node: &Node, group: &Group) {
+async fn verify_log(admission: &Admission, group: &Group) {
     let log = group.state.log().clone();
     // Stop at the present end, which writes could otherwise keep ahead of the scrub.
     let unread = 0..log.last().map_or(0, |(_, last)| last + 1);
@@ -131,7 +131,7 @@ async fn verify_log(node: &Node, group: &Group) {
         unread.start = last.index + 1;
         Ok(Some(records.iter().map(|record| record.payload.len()).sum::<usize>()))
     };
-    match paced(node, (log, unread), step, || false).await {
+    match paced(admission, (log, unread), step, || false).await {
         Some((_, Err(error @ WalError::Damaged(_)))) => group.state.damage.set(&error),
         Some((_, Err(error))) => {
             tracing::warn!(group = %group.group, %error, "the scrub could not read a log")

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::chain_lost;
 use crate::clock::now_ms;
 use crate::control::meta_leader;
-use crate::node::Node;
+use crate::node::{Control, Node};
 use crate::state::changes::{holds, size_after};
 use crate::transactions::{Host, Leader, scan};
 
@@ -165,7 +165,7 @@ pub fn is_half_full(node: &Node, chain: &str) -> bool {
 }
 
 /// The number of the last cut in a backup location, or 0 if the catalog knows of none.
-pub fn last_cut_in(node: &Node, location: &str) -> u64 {
-    let catalog = node.control.catalog.shared();
+pub(crate) fn last_cut_in(control: &Control, location: &str) -> u64 {
+    let catalog = control.catalog.shared();
     catalog.stored_cuts.iter().find(|stored| stored.location == location).map_or(0, |stored| stored.cut)
 }

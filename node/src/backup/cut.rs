@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use super::{chain_lost, phases, refuse_standby};
 use crate::clock::now_ms;
 use crate::fault::defect::{self, Defect};
-use crate::node::Node;
+use crate::node::{Control, Node};
 use crate::raft::Group;
 
 /// How long a node may take for a phase, beyond `limits.cut-hold-max`.
@@ -36,7 +36,7 @@ impl Cuts {
         let mut counter = self.0.lock().await;
         // A leader can restart within its term.
         *counter = now_ms().max(*counter + 1);
-        let before = current_map(node, &meta).await?;
+        let before = current_map(&node.control, &meta).await?;
         refuse_standby(&before)?;
         if !before.backup_chains.contains_key(chain) {
             return Ok(chain_lost());
@@ -52,7 +52,7 @@ impl Cuts {
             node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(attempt.cancel()));
             failed(reason)
         })?;
-        let after = current_map(node, &meta).await?;
+        let after = current_map(&node.control, &meta).await?;
         refuse_standby(&after)?;
         if !after.backup_chains.contains_key(chain) {
             return Ok(chain_lost());
@@ -84,9 +84,9 @@ fn failed(reason: String) -> Fault {
     Fault::new(FaultCode::Busy, format!("failed to take a consistent cut: {reason}"))
 }
 
-async fn current_map(node: &Node, meta: &Group) -> Result<wire::ClusterMap, Fault> {
+async fn current_map(control: &Control, meta: &Group) -> Result<wire::ClusterMap, Fault> {
     meta.read_index().await.map_err(|_| Fault::not_leader(meta.leader_node()))?;
-    Ok(node.control.catalog.map())
+    Ok(control.catalog.map())
 }
 
 /// A subscription whose last seek is unfinished in a shard. A restore would not finish it.

@@ -9,7 +9,7 @@ use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::{NodeId, format, wire};
 
 use crate::fencing::{self, Refusal, probe};
-use crate::node::Node;
+use crate::node::{Control, Node};
 use crate::placement::catalog::unconfirmed::too_early;
 use crate::raft::{Group, Reply, proposal};
 use borough_proto::membership::invitation_of;
@@ -39,7 +39,7 @@ pub async fn register(
     let Some(lineage) = join.runs.parse::<Lineage>().ok().filter(|_| is_recent) else {
         return Some(wire::CatalogReply { refused: TOO_OLD.to_owned(), ..Default::default() });
     };
-    if has_unused_invitation(node, &join) {
+    if has_unused_invitation(&node.control, &join) {
         let answer = probe::ask(&node.peers, &join.addr, &wire::Probe::default()).await;
         if answer.and_then(|answer| answer.probe).is_none_or(|reply| reply.runs != join.runs) {
             return Some(too_early(format!(
@@ -49,7 +49,7 @@ pub async fn register(
         }
     }
     join.runs.clear();
-    let record = record_of(node, &join);
+    let record = record_of(&node.control, &join);
     if let Some(record) = record.as_ref().filter(|_| fencing::is_enabled()) {
         match decide(node, &meta, record, &join, lineage).await {
             Decision::Admit => {}
@@ -65,7 +65,7 @@ pub async fn register(
         }
     }
     let one_at_a_time = Arc::clone(&node.control.admitting).lock_owned().await;
-    if record_of(node, &join) != record {
+    if record_of(&node.control, &join) != record {
         return None;
     }
     // In a task of its own, so that the lock is held until the entry is applied even if the caller gives up.
@@ -82,15 +82,15 @@ pub async fn register(
 }
 
 /// Only invited nodes are sure to listen before they join. The catalog answers those whose invitation it knows.
-fn has_unused_invitation(node: &Node, join: &wire::JoinRequest) -> bool {
+fn has_unused_invitation(control: &Control, join: &wire::JoinRequest) -> bool {
     let invitation = invitation_of(&join.incarnation);
     invitation.is_some()
-        && node.control.catalog.catalog().incarnations.keys().all(|known| invitation_of(known) != invitation)
+        && control.catalog.catalog().incarnations.keys().all(|known| invitation_of(known) != invitation)
 }
 
 /// The catalog's record of the member that `join` would replace.
-fn record_of(node: &Node, join: &wire::JoinRequest) -> Option<wire::NodeInfo> {
-    let catalog = node.control.catalog.catalog();
+fn record_of(control: &Control, join: &wire::JoinRequest) -> Option<wire::NodeInfo> {
+    let catalog = control.catalog.catalog();
     let id = *catalog.incarnations.get(&join.incarnation)?;
     catalog.map?.nodes.into_iter().find(|info| info.id == id && info.state() != wire::NodeState::Removed)
 }

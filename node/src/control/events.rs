@@ -10,7 +10,7 @@ use borough_proto::wire;
 use super::conditions::{self, Definitions, tokens::TokenLog};
 use crate::clock::now_ms;
 use crate::health;
-use crate::node::Node;
+use crate::node::{Control, Membership, Node};
 use crate::placement::builds;
 use crate::placement::event_log::event;
 
@@ -30,7 +30,7 @@ impl Recorder {
         let before = self.nodes.replace(map.nodes().to_vec());
         if health::is_cut_off(node) {
             // Whatever else a minority believes may be untrue of the rest of the cluster.
-            let (subject, lost) = (format!("node {}", node.node_id().get()), unreachable(node));
+            let (subject, lost) = (format!("node {}", node.node_id().get()), unreachable(&node.membership));
             let message =
                 format!("{subject} has no quorum of the meta group, because it cannot reach {lost}");
             let cut_off = Kind::NO_QUORUM.error(subject, message, LOST_QUORUM_REMEDY);
@@ -76,15 +76,15 @@ impl Recorder {
     }
 }
 
-fn unreachable(node: &Node) -> String {
+fn unreachable(membership: &Membership) -> String {
     let names: Vec<_> =
-        node.membership.unreachable.lock().keys().map(|peer| format!("node {}", peer.get())).collect();
+        membership.unreachable.lock().keys().map(|peer| format!("node {}", peer.get())).collect();
     names.join(", ")
 }
 
-pub(crate) fn record_backup_failure(node: &Node, reason: &str) {
-    let stored_ms = node.control.catalog.catalog().last_backup.map_or(0, |last| last.time_ms);
-    node.control.observed.lock().events.record_backup_failure(reason, stored_ms, now_ms());
+pub(crate) fn record_backup_failure(control: &Control, reason: &str) {
+    let stored_ms = control.catalog.catalog().last_backup.map_or(0, |last| last.time_ms);
+    control.observed.lock().events.record_backup_failure(reason, stored_ms, now_ms());
 }
 
 fn membership(before: &[wire::NodeInfo], after: &[wire::NodeInfo], now_ms: u64) -> Vec<ClusterEvent> {

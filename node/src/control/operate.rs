@@ -16,7 +16,7 @@ use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
 use crate::clock::now_ms;
 use crate::fault::crash;
-use crate::node::Node;
+use crate::node::{Control, Node};
 use crate::placement::catalog;
 use crate::placement::catalog::operations::{absence, holds_replicas};
 use crate::placement::observe::Observed;
@@ -82,7 +82,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
                 catalog.operations.iter().rev().map(|operation| status(&catalog, operation, &observed, true));
             return answer(&OperationList { items: items.collect() });
         }
-        Call::Get(id) => return show(node, &catalog, id),
+        Call::Get(id) => return show(&node.control, &catalog, id),
         Call::Rebalance(wire::Rebalance { validate_only: true }) => {
             return answer(&rebalance_plan(&catalog, map, &node.control.observed.lock()));
         }
@@ -120,7 +120,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             return refused(Kind::NotFound, format!("there is no shard {}; {hint}", wanted.shard));
         }
         Call::Reshard(wanted) => match map.running_reshards().find(|running| is_same(running, wanted)) {
-            Some(running) => return show(node, &catalog, running.operation),
+            Some(running) => return show(&node.control, &catalog, running.operation),
             None => match plan_reshard(wanted).await {
                 Ok(start) => start,
                 Err(why) => return refused(Kind::Refused, why),
@@ -190,7 +190,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     }
     let shown = match reply.operation {
         0 => wire::OperateReply { result: Kind::Ok.into(), ..Default::default() },
-        operation => show(node, &node.control.catalog.shared(), operation),
+        operation => show(&node.control, &node.control.catalog.shared(), operation),
     };
     wire::OperateReply { epoch: reply.epoch, ..shown }
 }
@@ -225,10 +225,10 @@ fn is_same(running: &wire::Reshard, wanted: wire::StartReshard) -> bool {
     (running.sources.len() > 1) == wanted.merge && running.has_source(wanted.shard)
 }
 
-fn show(node: &Node, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
+fn show(control: &Control, catalog: &wire::Catalog, id: u64) -> wire::OperateReply {
     match catalog.find_operation(id) {
         Some(operation) => {
-            let shown = answer(&status(catalog, operation, &node.control.observed.lock(), true));
+            let shown = answer(&status(catalog, operation, &control.observed.lock(), true));
             wire::OperateReply { operation: id, ..shown }
         }
         None => refused(Kind::NotFound, absence(catalog, id)),

@@ -147,7 +147,7 @@ impl InProcess {
     /// Delivers a renewal to its holder.
     pub fn offer_renewal(&self, renewal: &Certificate) {
         if let Some(Open { node, .. }) = self.running() {
-            certificates::offer(node, renewal);
+            certificates::offer(&node.membership, renewal);
         }
     }
 

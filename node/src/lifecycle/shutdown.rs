@@ -69,7 +69,7 @@ pub(super) async fn stop(node: &Arc<Node>) {
     let groups = node.groups.all();
     let stopped = Arc::clone(node);
     let flushing = crate::blocking::run(move || {
-        lost_files::restore_all(&stopped);
+        lost_files::restore_all(&stopped.disk);
         for group in groups {
             if let Err(error) = crate::store::Space::flush(&group.state.space().space) {
                 tracing::warn!(group = %group.group, %error, "failed to flush the storage engine; the next start replays the log");

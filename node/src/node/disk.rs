@@ -41,6 +41,15 @@ impl Disk {
         self.level().max(self.reserve.of_quorum(group))
     }
 
+    /// Fails unless a purge may rewrite files now.
+    pub(super) fn check_files(&self) -> Result<(), String> {
+        // A flush into a deleted file proves nothing, and a copy must not take the last of the disk.
+        if self.full.load(Ordering::Relaxed) || self.dir.keeper().lacks_files() {
+            return Err("its disk is full, or has lost files".to_owned());
+        }
+        Ok(())
+    }
+
     /// Why the catalog cannot change, if that is for lack of disk space.
     pub fn catalog_lacks_space(&self) -> Option<&'static str> {
         (self.reserve.of_quorum(GroupId::META) == DiskLevel::Exhausted).then_some(

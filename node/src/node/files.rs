@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
@@ -23,14 +22,6 @@ const CLOSE_POLL: Duration = Duration::from_millis(200);
 const CLOSE_MAX: Duration = Duration::from_secs(10);
 
 impl Node {
-    fn check_files(&self) -> Result<(), String> {
-        // A flush into a deleted file proves nothing, and a copy must not take the last of the disk.
-        if self.disk.full.load(Ordering::Relaxed) || self.disk.dir.keeper().lacks_files() {
-            return Err("its disk is full, or has lost files".to_owned());
-        }
-        Ok(())
-    }
-
     /// Runs `work` on a thread that may block. Each time the work has to rest, its thread asks this future, which sleeps
     /// and answers with the length of the next burst. Dropping the future or stopping the node closes that channel, which
     /// cancels the work at its next rest.
@@ -58,7 +49,7 @@ impl Node {
     /// Removes from the files of the replica's space everything that was deleted or overwritten before the call. Returns
     /// whether the space had to be rewritten.
     pub(crate) async fn purge_replica_files(&self, group: &Group) -> Result<bool, String> {
-        self.check_files()?;
+        self.disk.check_files()?;
         let generation = group.state.space();
         let engine = Arc::clone(&self.disk.engine);
         let id = SpaceId { replica: group.replica, generation: generation.number };
@@ -82,7 +73,7 @@ impl Node {
     /// Afterwards the directory holds only the spaces of running replicas, and the log only records that were live
     /// during the call. No file that was deleted before is still open.
     pub(crate) async fn purge_other_files(&self) -> Result<(), String> {
-        self.check_files()?;
+        self.disk.check_files()?;
         // A damaged replica's files may be the last copy of its shard, so they must not be removed (I17).
         if let Some((replica, _)) = self.disk.registry.damaged().first() {
             return Err(format!("replica {replica} is damaged, and must be replaced first"));

@@ -17,7 +17,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::fault::crash;
-use crate::node::Node;
+use crate::node::{Membership, Node};
 use crate::raft::Group;
 use crate::shard::Shard;
 use crate::shard::checkpoints::Scanned;
@@ -46,8 +46,8 @@ pub(crate) async fn run(node: Arc<Node>) {
 }
 
 /// The split or merge that has its targets on this node. The catalog allows only one.
-fn own_reshard<'a>(node: &Node, map: &'a ClusterMap) -> Option<&'a wire::Reshard> {
-    map.wire().running_reshards().find(|running| running.nodes().any(|id| id == node.node_id().get()))
+fn own_reshard<'a>(membership: &Membership, map: &'a ClusterMap) -> Option<&'a wire::Reshard> {
+    map.wire().running_reshards().find(|running| running.nodes().any(|id| id == membership.node_id().get()))
 }
 
 async fn watch_sources(node: &Node) {
@@ -73,7 +73,7 @@ fn give_up_useless(node: &Node) {
 /// until then, however much of it has been read.
 fn urgent_targets(node: &Node) -> Vec<GroupId> {
     let map = node.map.get();
-    let Some(running) = own_reshard(node, &map).filter(|running| running.local) else {
+    let Some(running) = own_reshard(&node.membership, &map).filter(|running| running.local) else {
         return Vec::new();
     };
     let source = running.sources.first().and_then(|info| node.shard(ShardId(info.id)));
@@ -107,7 +107,8 @@ async fn take_checkpoints(node: &Node) {
     let mut maps = node.map.watch();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        let Some(reshard) = own_reshard(node, &map).filter(|running| running.awaits_seeds()) else {
+        let Some(reshard) = own_reshard(&node.membership, &map).filter(|running| running.awaits_seeds())
+        else {
             let _ = maps.changed().await;
             continue;
         };

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::driver::{Driver, SWITCH_SECONDS};
 use super::{call, catalog_change, record, request};
 use crate::clock::now_ms;
-use crate::node::Node;
+use crate::node::{Control, Node};
 use crate::placement::reshard::queue::{self, Due, Held, Turn};
 use crate::placement::reshard::{self, Cause};
 
@@ -92,15 +92,15 @@ async fn forget_replaced(node: &Arc<Node>) {
             let is_due = seen
                 .get(&done.id)
                 .is_some_and(|since| since.elapsed() >= node.config.placement.keep_replaced);
-            if is_due && leads(node) && is_superseded(node, map.wire(), done) {
+            if is_due && leads(node) && is_superseded(&node.control, map.wire(), done) {
                 record(node, catalog_change(done.id, Action::Forget(true))).await;
             }
         }
     }
 }
 
-fn is_superseded(node: &Node, map: &wire::ClusterMap, done: &wire::Reshard) -> bool {
-    reshard::is_superseded(map, &node.control.observed.lock(), done)
+fn is_superseded(control: &Control, map: &wire::ClusterMap, done: &wire::Reshard) -> bool {
+    reshard::is_superseded(map, &control.observed.lock(), done)
 }
 
 /// A split that has been due without a break.

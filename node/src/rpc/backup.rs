@@ -123,14 +123,14 @@ impl BackupService {
                 Ok(wire::BackupReply { catalog, ..Default::default() })
             }
             Some(Call::Failure(reason)) => {
-                events::record_backup_failure(&self.node, &reason);
+                events::record_backup_failure(&self.node.control, &reason);
                 Ok(done(()))
             }
             Some(Call::IsHalfFull(chain)) => {
                 self.ask_meta_leader(|| chains::is_half_full(&self.node, &chain).into()).await
             }
             Some(Call::LastCutIn(location)) => {
-                self.ask_meta_leader(|| chains::last_cut_in(&self.node, &location)).await
+                self.ask_meta_leader(|| chains::last_cut_in(&self.node.control, &location)).await
             }
             Some(Call::Cut(chain)) => {
                 check_caller(map.wire(), format)?;

@@ -29,7 +29,7 @@ impl wire::certificates_server::Certificates for CertificatesService {
     async fn renew(&self, request: Request<wire::RenewRequest>) -> Reply<wire::RenewReply> {
         let node = &self.0;
         for renewal in request.get_ref().renewals.iter().filter_map(|der| Certificate::from_der(der)) {
-            offer(node, &renewal);
+            offer(&node.membership, &renewal);
         }
         let (map, time_ms) = (node.map.get(), agreed_ms(node));
         let mut register = node.membership.certificates.lock();

@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::schedule::Schedule;
 use super::{CHECK_EVERY, paced, ticker};
-use crate::node::Node;
+use crate::node::{Admission, Node};
 use crate::raft::{Group, Hashing, Scrub};
 use crate::store::StoreError;
 
@@ -48,7 +48,7 @@ pub(super) async fn lead(node: &Node, schedule: &Schedule) {
         if let Err(error) = mark(&group).await {
             tracing::warn!(group = %group.group, %error, "the scrub could not begin a comparison");
         } else if let Some(begun) = group.state.scrub.take() {
-            hash(node, schedule, Arc::clone(&group), begun).await;
+            hash(&node.admission, schedule, Arc::clone(&group), begun).await;
         }
         tried.insert(group.replica, Instant::now());
     }
@@ -65,7 +65,7 @@ pub(super) async fn follow(node: &Node, schedule: &Schedule) {
         }
         for group in node.groups.all() {
             if let Some(begun) = group.state.scrub.take() {
-                hashes.push(hash(node, schedule, group, begun));
+                hashes.push(hash(&node.admission, schedule, group, begun));
             }
         }
     }
@@ -110,14 +110,14 @@ pub(crate) async fn hash_at(node: &Node, group: &Group, marker: NonZeroU64) -> R
     Err("the replica has stopped".to_owned())
 }
 
-async fn hash(node: &Node, schedule: &Schedule, group: Arc<Group>, begun: Hashing) {
+async fn hash(admission: &Admission, schedule: &Schedule, group: Arc<Group>, begun: Hashing) {
     let (scrub, index) = (&group.state.scrub, begun.index());
     let step = |(begun, group): &mut (Hashing, Arc<Group>)| {
         // The other replicas go on to a later marker too.
         if group.state.scrub.marked() > begun.index() { Ok(None) } else { begun.step() }
     };
     let is_awaited = || scrub.ended.receiver_count() > 0;
-    let Some(((finished, _), result)) = paced(node, (begun, Arc::clone(&group)), step, is_awaited).await
+    let Some(((finished, _), result)) = paced(admission, (begun, Arc::clone(&group)), step, is_awaited).await
     else {
         return;
     };

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::{CHECK_EVERY, ticker};
 use crate::clock::now_ms;
-use crate::node::Node;
+use crate::node::{Disk, Node};
 
 const VERIFIED: &str = "scrubbed";
 /// The replica that a pass has reached, and the end of the pass before it. Any later end outdates the file.
@@ -33,21 +33,21 @@ fn age(ms: u64) -> Duration {
     Duration::from_millis(now_ms().abs_diff(ms))
 }
 
-fn read<T: serde::de::DeserializeOwned>(node: &Node, file: &str) -> Option<T> {
-    serde_json::from_slice(&node.disk.dir.read(file).ok()??).ok()
+fn read<T: serde::de::DeserializeOwned>(disk: &Disk, file: &str) -> Option<T> {
+    serde_json::from_slice(&disk.dir.read(file).ok()??).ok()
 }
 
-fn write(node: &Node, file: &str, value: &impl serde::Serialize) {
-    if let Err(error) = node.disk.dir.write(file, &serde_json::to_vec(value).unwrap_or_default()) {
+fn write(disk: &Disk, file: &str, value: &impl serde::Serialize) {
+    if let Err(error) = disk.dir.write(file, &serde_json::to_vec(value).unwrap_or_default()) {
         tracing::warn!(%error, "failed to record the time of the scrub");
     }
 }
 
 impl Schedule {
     pub(super) fn load(node: &Node) -> Self {
-        let hashed_ms = Mutex::new(read(node, HASHED).unwrap_or_default());
+        let hashed_ms = Mutex::new(read(&node.disk, HASHED).unwrap_or_default());
         let schedule = Self { verified_ms: AtomicU64::new(0), hashed_ms };
-        match read(node, VERIFIED) {
+        match read(&node.disk, VERIFIED) {
             Some(ms) => schedule.verified_ms.store(ms, Ordering::Relaxed),
             None => schedule.note_pass(node),
         }
@@ -60,18 +60,18 @@ impl Schedule {
 
     /// The replica at which an interrupted pass continues.
     pub(super) fn reached(&self, node: &Node) -> Option<ReplicaId> {
-        let (verified_ms, replica): (u64, u64) = read(node, REACHED)?;
+        let (verified_ms, replica): (u64, u64) = read(&node.disk, REACHED)?;
         (verified_ms == self.verified_ms.load(Ordering::Relaxed)).then_some(ReplicaId(replica))
     }
 
     pub(super) fn note_reached(&self, node: &Node, replica: ReplicaId) {
-        write(node, REACHED, &(self.verified_ms.load(Ordering::Relaxed), replica.get()));
+        write(&node.disk, REACHED, &(self.verified_ms.load(Ordering::Relaxed), replica.get()));
     }
 
     pub(super) fn note_pass(&self, node: &Node) {
         let now = now_ms();
         self.verified_ms.store(now, Ordering::Relaxed);
-        write(node, VERIFIED, &now);
+        write(&node.disk, VERIFIED, &now);
     }
 
     pub(super) fn hash_age(&self, replica: ReplicaId) -> Duration {
@@ -103,7 +103,7 @@ impl Schedule {
             self.hashed_ms.lock().retain(|&id, _| held.contains(&ReplicaId(id)));
             let times = self.hashed_ms.lock().clone();
             if times.iter().any(is_news) {
-                write(node, HASHED, &times);
+                write(&node.disk, HASHED, &times);
                 recorded = times;
             }
         }
