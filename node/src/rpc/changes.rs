@@ -7,7 +7,6 @@ use borough_proto::exchange::memory::page_bytes;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::wire::changes_reply::Result as Reply;
 use borough_proto::wire::changes_request::Call;
-use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
 use borough_proto::{NodeId, ShardId};
 use prost::Message as _;
@@ -18,16 +17,12 @@ use tonic::{Request, Response, Status};
 use super::data::read_failed;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::state::changes::{self, Query, Unreadable};
-use crate::transactions::{Host, Leader, unreadable};
+use crate::state::changes::{Query, Unreadable};
 
 /// Calls in flight. Most of them only wait.
 const CALLS_MAX: usize = 65_536;
 /// Pages being read at a time.
 const SCANS_MAX: usize = 8;
-/// Holds of a shard above which callers can create no more.
-const HOLDS_MAX: usize = 4096;
-const HOLD_NAME_BYTES_MAX: usize = 256;
 
 /// Serves `borough.v1.Changes`.
 pub struct ChangesService {
@@ -106,7 +101,6 @@ impl ChangesService {
             Some(Call::Bounds(filter)) => {
                 (filter.collection, shard.change_bounds(range, &filter, deadline).await)
             }
-            Some(Call::Hold(change)) => return Box::pin(self.hold(shard, change, deadline)).await,
             None => return Err(invalid("this version does not support the call")),
         };
         // The scan of a replica that is being removed may have ended early.
@@ -122,30 +116,5 @@ impl ChangesService {
             Err(Unreadable::NotRecorded) => Ok(Reply::NotRecorded(true)),
             Err(Unreadable::Expired { oldest_ms }) => Ok(Reply::Expired(wire::ChangesExpired { oldest_ms })),
         }
-    }
-
-    async fn hold(&self, shard: &Shard, change: wire::HoldChange, deadline: Instant) -> Result<Reply, Fault> {
-        let leader = Leader::new(&self.node, shard.clone())?;
-        let (name, action) = (change.name.clone(), change.action());
-        let holds = || changes::holds(&leader.storage().space).map_err(|error| unreadable(&error));
-        if name.is_empty() || name.len() > HOLD_NAME_BYTES_MAX {
-            return Err(invalid(format!("the name of a hold must have 1 to {HOLD_NAME_BYTES_MAX} bytes")));
-        }
-        if action == Action::Create && holds()?.iter().filter(|hold| hold.0 != name).count() >= HOLDS_MAX {
-            return Err(invalid(format!("the shard has reached its limit of {HOLDS_MAX} holds")));
-        }
-        let limits = shard.change_limits(&self.node.map.get(), &self.node.config.limits);
-        let task = wire::ChangeTask { limits, hold: Some(change), ..Default::default() };
-        let mut command = wire::Command { change_task: Some(Box::new(task)), ..Default::default() };
-        leader.propose(&mut command, deadline).await?;
-        Ok(match holds()?.into_iter().find(|hold| hold.0 == name) {
-            Some((_, hold)) => {
-                Reply::Page(wire::ChangesPage { position: hold.position, ..Default::default() })
-            }
-            None if action == Action::Release => Reply::Page(wire::ChangesPage::default()),
-            None => {
-                Reply::Expired(wire::ChangesExpired { oldest_ms: shard.machine.header().changes_trimmed_ms })
-            }
-        })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
 use borough_proto::exchange::{ForwardSettings, Forwarder};
 use borough_proto::positions::{HashRange, Positions};
@@ -40,9 +41,13 @@ async fn nodes_record_hold_and_serve_changes() -> Result<()> {
     long_polls_take_no_request_slots(&cluster, &nodes).await.context("long polls")
 }
 
-async fn an_abandoned_hold_ends_and_frees_its_records(cluster: &Cluster, nodes: &Forwarder) -> Result<()> {
+async fn an_abandoned_hold_ends_and_frees_its_records(
+    cluster: &Cluster,
+    nodes: &Arc<Forwarder>,
+) -> Result<()> {
+    let backups = BackupClient::new(Arc::clone(nodes), None, HEAL_LIMIT);
     let (http, hour) = (cluster.http(), Duration::from_secs(3600));
-    let start = nodes.create_hold("test", ALL, true, hour, deadline()).await?;
+    let start = backups.start_chain("test", hour).await?;
     http.put("/v1/users/held", &json!({})).key("once").expect(201).await?;
     let query =
         ChangeQuery { filter: ChangeFilter { all: true, ..Default::default() }, ..Default::default() };
@@ -52,7 +57,7 @@ async fn an_abandoned_hold_ends_and_frees_its_records(cluster: &Cluster, nodes: 
         "{page:?}"
     );
     ensure!(read(nodes, &start, &ChangeQuery::default()).await?.records.is_empty(), "watchers see them");
-    nodes.renew_hold("test", ALL, &start, Duration::from_secs(2), deadline()).await?;
+    backups.renew_chain("test", &start, Duration::from_secs(2), None).await?;
     until(HEAL_LIMIT, "the records to be trimmed", || async {
         for node in &cluster.nodes {
             ensure!(node.metric("borough_changes_trimmed_total{reason=\"age\"}").await? == Some(2.0));
@@ -62,9 +67,9 @@ async fn an_abandoned_hold_ends_and_frees_its_records(cluster: &Cluster, nodes: 
     })
     .await?;
     ensure!(matches!(read(nodes, &start, &query).await, Err(ChangesError::Expired { .. })));
-    let renewed = nodes.renew_hold("test", ALL, &start, hour, deadline()).await;
-    ensure!(matches!(renewed, Err(ChangesError::Expired { .. })), "{renewed:?}");
-    Ok(nodes.release_hold("test", ALL, deadline()).await?)
+    let renewed = backups.renew_chain("test", &start, hour, None).await;
+    ensure!(matches!(renewed, Err(BackupError::ChainLost)), "{renewed:?}");
+    Ok(())
 }
 
 /// The leader then restarts far behind the position that it is asked for.

@@ -1,4 +1,4 @@
-//! Reads the change feed and manages holds, with failover among replicas. Every call can be repeated or cancelled.
+//! Reads the change feed, with failover among replicas. Every call can be repeated or cancelled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,9 +13,8 @@ use crate::error::Outcome;
 use crate::positions::{HashRange, Positions};
 use crate::wire::changes_reply::Result as Reply;
 use crate::wire::changes_request::Call;
-use crate::wire::hold_change::Action;
 use crate::wire::{self, ChangeFilter, Fault, FaultCode};
-use crate::{NodeId, ShardId, limits, units};
+use crate::{NodeId, ShardId, limits};
 
 /// The longest single poll. A replica that is cut off from its peers is noticed after this long.
 const POLL_MAX: Duration = Duration::from_secs(2);
@@ -24,7 +23,7 @@ const PARALLEL_MAX: usize = 32;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangesError {
-    /// Records after the position were trimmed or never written, the hold has ended, or the position is in the future.
+    /// Records after the position were trimmed or never written, or the position is in the future.
     #[error("the changes after this position are no longer available")]
     Expired { oldest_ms: u64 },
     #[error("the collection's changes are not recorded")]
@@ -127,58 +126,6 @@ impl Forwarder {
         let pages = self.call_shards(range, &|_| Call::Bounds(filter.clone()), deadline).await?;
         let oldest = pages.iter().map(|(range, page)| (*range, page.oldest)).collect();
         Ok(ChangeBounds { oldest, current: positions_of(&pages) })
-    }
-
-    /// Keeps the changes from now on, for `ttl`, and returns where they start. An existing hold is renewed in place.
-    /// `record_all` also records every collection for as long as the hold lasts.
-    ///
-    /// # Errors
-    /// [`ChangesError`]. Some shards may have the hold.
-    pub async fn create_hold(
-        &self,
-        name: &str,
-        range: HashRange,
-        record_all: bool,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<Positions, ChangesError> {
-        let call = |_| Call::Hold(wire::HoldChange { record_all, ..hold(name, Action::Create, ttl) });
-        Ok(positions_of(&self.call_shards(range, &call, deadline).await?))
-    }
-
-    /// Extends a hold to `ttl` from now, and moves it forward to `positions`.
-    ///
-    /// # Errors
-    /// [`ChangesError::Expired`] if it has ended or has lost records.
-    pub async fn renew_hold(
-        &self,
-        name: &str,
-        range: HashRange,
-        positions: &Positions,
-        ttl: Duration,
-        deadline: Instant,
-    ) -> Result<(), ChangesError> {
-        let call = |range| {
-            Call::Hold(wire::HoldChange {
-                position: positions.lowest(range),
-                ..hold(name, Action::Renew, ttl)
-            })
-        };
-        self.call_shards(range, &call, deadline).await.map(drop)
-    }
-
-    /// Ends a hold, if it exists.
-    ///
-    /// # Errors
-    /// [`ChangesError::Failed`].
-    pub async fn release_hold(
-        &self,
-        name: &str,
-        range: HashRange,
-        deadline: Instant,
-    ) -> Result<(), ChangesError> {
-        let call = |_| Call::Hold(hold(name, Action::Release, Duration::ZERO));
-        self.call_shards(range, &call, deadline).await.map(drop)
     }
 
     /// Calls every shard of `range`, even if their boundaries change meanwhile.
@@ -289,11 +236,6 @@ impl Forwarder {
             reply => Ok((range, reply)),
         }
     }
-}
-
-fn hold(name: &str, action: Action, ttl: Duration) -> wire::HoldChange {
-    let ttl_ms = units::millis(ttl);
-    wire::HoldChange { name: name.to_owned(), action: action.into(), ttl_ms, ..Default::default() }
 }
 
 fn positions_of(pages: &Pages) -> Positions {
