@@ -4,13 +4,13 @@
 //! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft. `wal` and `store` are in the crate
 //! `borough-storage`, and `state` is the crate `borough-state`.
 
-pub mod background;
-pub mod backup;
+mod background;
+mod backup;
 pub mod blocking;
-pub mod cache;
+mod cache;
 mod cache_shares;
 mod certificates;
-pub mod clock;
+mod clock;
 pub mod config;
 pub mod control;
 mod disk_trend;
@@ -19,11 +19,11 @@ mod fault;
 pub mod fencing;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-pub mod health;
+mod health;
 mod idempotency;
-pub mod lifecycle;
+mod lifecycle;
 pub mod map;
-pub mod node;
+mod node;
 mod opening;
 mod pace;
 pub mod placement;
@@ -31,14 +31,14 @@ mod quotas;
 pub mod raft;
 pub mod readiness;
 pub mod recover;
-pub mod registry;
-pub mod reshard;
+mod registry;
+mod reshard;
 mod revive;
-pub mod rpc;
-pub mod shard;
+mod rpc;
+mod shard;
 mod subscriptions;
-pub mod traffic;
-pub mod transactions;
+mod traffic;
+mod transactions;
 
 use borough_storage::{keeper, pause};
 

@@ -20,11 +20,11 @@
 //! A copy of most nodes that starts while the live cluster is stopped counts as a move, and the remaining
 //! live nodes may join it.
 
-pub mod addresses;
-pub mod probe;
+pub(crate) mod addresses;
+pub(crate) mod probe;
 pub mod runs;
-pub mod seeds;
-pub mod survey;
+pub(crate) mod seeds;
+pub(crate) mod survey;
 
 use borough_proto::{ReplicaId, wire};
 
