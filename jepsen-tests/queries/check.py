@@ -264,7 +264,7 @@ class Report:
         """Returns what is wrong with a finished reader's result, and counts what the query has covered."""
         query, error = reader.query, reader.error
         if error is not None:
-            # In a URL, a query that no single range of an index could serve is a bad parameter.
+            # In a URL, a likely mistake is a bad parameter.
             refusals = ["no-index", "bad-parameter"] if query.route in ("get", "count") else ["no-index"]
             kind = error.json()["type"].rpartition(":")[2]
             # The advice fits the first document that has the array, whose elements may be arrays too.

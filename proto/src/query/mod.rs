@@ -13,10 +13,10 @@ pub use index::{conflict, definition, global, row, value};
 pub use language::case::Case;
 pub(crate) use language::{case_folding, expression, like, projection, spelling, words};
 pub use language::{filter, path, rules};
+pub(crate) use planner::arrays;
 #[doc(hidden)]
 pub use planner::expansion;
-pub use planner::{aggregate, plan, search};
-pub(crate) use planner::{arrays, shape};
+pub use planner::{aggregate, search};
 pub use projection::Projection;
 
 use crate::error::{Problem, ProblemType};

@@ -8,7 +8,7 @@ use axum::response::Response;
 use borough_proto::error::{Problem, ProblemType};
 use borough_proto::exchange::reader::{ReadContext, Reader, Selected};
 use borough_proto::exchange::{Answer, ForwardError, Why};
-use borough_proto::query::search::UrlPlan;
+use borough_proto::query::search::UrlQuery;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
 use http::StatusCode;
@@ -104,15 +104,12 @@ pub async fn page(
     query: &Query,
 ) -> Result<Response, Refusal> {
     call.hold_filter(&query.filter).await?;
-    let (parameters, token) =
-        ((&*query.filter, &*query.order_by, &*query.equal), query.page_token.as_deref());
     let plan = || {
-        let planned =
-            UrlPlan::for_page(&call.app.forwarder.watch().map(), info, partition, parameters, token);
+        let planned = in_url(query).plan(&call.app.forwarder.watch().map(), info, partition);
         planned.map_err(|problem| with_supported(problem, query))
     };
     let planner = Planner { call, info, plan };
-    let plan = planner.plan().await?;
+    let selection = planner.plan().await?;
     let of_sort_keys =
         [("start", query.start.is_some()), ("end", query.end.is_some()), ("reverse", query.reverse)];
     if let Some((name, _)) = of_sort_keys.into_iter().find(|&(_, given)| given) {
@@ -123,7 +120,7 @@ pub async fn page(
     }
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let listed = reader.list(plan, query.page_size, token.is_none()).await;
+    let listed = reader.select(&selection).await;
     let Selected { found, warnings, .. } = listed.map_err(|error| planner.explain(error))??;
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
@@ -141,15 +138,14 @@ pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, R
     let query = Query::parse(call.head.uri.query(), &[Param::Filter])?;
     call.hold_filter(&query.filter).await?;
     let plan = || {
-        let planned =
-            UrlPlan::for_count(&call.app.forwarder.watch().map(), info, &query.filter, &query.equal);
+        let planned = in_url(&query).plan_count(&call.app.forwarder.watch().map(), info);
         planned.map_err(|problem| with_supported(problem, &query))
     };
     let planner = Planner { call, info, plan };
-    let plan = if query.needs_index() { Some(planner.plan().await?) } else { None };
+    let plan = if query.needs_index() { Some(Box::new(planner.plan().await?)) } else { None };
     let map = call.map().await?;
     let mut reader = reader(call, &map);
-    let count = reader.count_matches(info.id, plan.as_ref()).await;
+    let count = reader.count(info.id, plan.as_deref()).await;
     let count =
         count.map_err(|error| if plan.is_some() { planner.explain(error) } else { error.into() })??;
     let mut response = json_value(StatusCode::OK, &count);
@@ -168,6 +164,16 @@ pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> R
     let mut response = json_value(StatusCode::OK, &reader.size(info, id).await?);
     reader.context.trace.write(response.headers_mut());
     Ok(response)
+}
+
+fn in_url(query: &Query) -> UrlQuery<'_> {
+    UrlQuery {
+        filter: &query.filter,
+        order_by: &query.order_by,
+        equal: &query.equal,
+        page_size: Some(query.page_size),
+        page_token: query.page_token.as_deref(),
+    }
 }
 
 /// Adds the route's own parameters to a refusal, in case a `FIELD=VALUE` is a misspelling of one.

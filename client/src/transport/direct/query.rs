@@ -8,7 +8,7 @@ use borough_proto::http_api::{
 };
 use borough_proto::query::aggregate::Aggregate;
 use borough_proto::query::expansion::Expansion;
-use borough_proto::query::search::{Search, UrlPlan};
+use borough_proto::query::search::{Search, UrlQuery};
 use borough_proto::{ClusterMap, ShardId, wire};
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -28,10 +28,10 @@ impl Direct {
             [&query.filter, &query.order_by].map(|text| text.as_deref().unwrap_or_default());
         let mut way = self.way(call).await?;
         let info = way.any_collection(&query.collection).await?;
-        let (partition, token) = (query.partition.as_deref(), query.page_token.as_deref());
-        let plan =
-            way.plan(|map| UrlPlan::for_page(map, &info, partition, (filter, order_by, &[]), token)).await?;
-        let listed = way.reader().list(plan, page_size, token.is_none()).await;
+        let (page_size, page_token) = (Some(page_size), query.page_token.as_deref());
+        let url = UrlQuery { filter, order_by, equal: &[], page_size, page_token };
+        let selection = way.plan(|map| url.plan(map, &info, query.partition.as_deref())).await?;
+        let listed = way.reader().select(&selection).await;
         let listed = listed.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))?;
         crate::queries::search::log(&listed.warnings);
         let found = listed.found;
@@ -95,9 +95,10 @@ impl Direct {
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let mut way = self.way(call).await?;
         let info = way.any_collection(collection).await?;
-        let plan = |map: &ClusterMap| UrlPlan::for_count(map, &info, filter, &[]);
+        let plan =
+            |map: &ClusterMap| UrlQuery { filter, ..Default::default() }.plan_count(map, &info).map(Box::new);
         let plan = if filter.trim().is_empty() { None } else { Some(way.plan(plan).await?) };
-        let reply = way.reader().count_matches(info.id, plan.as_ref()).await;
+        let reply = way.reader().count(info.id, plan.as_deref()).await;
         let reply = reply.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))?;
         crate::queries::search::log(&reply.warnings);
         Ok(reply.count)

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_client::{Client, Error, Json, Listing, Written};
 use borough_proto::document::{DocumentError, inspect_unbounded};
 use borough_proto::http_api::{Object, UpdateRequest};
-use borough_proto::query::filter::Criteria;
+use borough_proto::query::filter::parse_order;
 use borough_proto::write::TTL_NONE;
 use borough_transfer::export::{listing, one_line};
 use futures::TryStreamExt;
@@ -245,7 +245,7 @@ fn query_in(client: &Client, collection: &str, partition: Option<&str>) -> borou
 fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
     let query = query_in(client, &args.collection, args.partition.as_deref());
     let mut query = query.filter(args.filter.as_deref().unwrap_or_default());
-    for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
+    for key in parse_order(args.order_by.as_deref().unwrap_or_default())? {
         query =
             if key.descending { query.order_by_descending(&key.field) } else { query.order_by(&key.field) };
     }

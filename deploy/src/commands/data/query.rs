@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use borough_client::{Client, Doc, Expand, Json, Search};
 use borough_proto::limits::PAGE_SIZE_MAX;
-use borough_proto::query::filter::Criteria;
+use borough_proto::query::filter::parse_order;
 use borough_proto::query::path;
 use borough_transfer::export::one_line;
 use futures::TryStreamExt as _;
@@ -52,7 +52,7 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
     };
     let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
     let mut search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
-    for key in Criteria::parse("", args.order_by.as_deref().unwrap_or_default(), &[])?.order {
+    for key in parse_order(args.order_by.as_deref().unwrap_or_default())? {
         search =
             if key.descending { search.order_by_descending(&key.field) } else { search.order_by(&key.field) };
     }

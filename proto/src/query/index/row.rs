@@ -126,6 +126,19 @@ pub fn invert(encoding: &mut [u8]) {
     encoding.iter_mut().for_each(|byte| *byte = !*byte);
 }
 
+/// The first position after all that start with `prefix`.
+pub fn after(prefix: &[u8]) -> Vec<u8> {
+    let mut position = prefix.to_vec();
+    while let Some(last) = position.pop() {
+        if let Some(next) = last.checked_add(1) {
+            position.push(next);
+            return position;
+        }
+    }
+    // Only the empty prefix gets here, and no value starts with this byte.
+    vec![u8::MAX]
+}
+
 /// The document's row in an index without an array field; `None` if all of the fields are missing or null,
 /// unless the index keeps nulls.
 ///

@@ -245,22 +245,6 @@ impl Expression {
         count
     }
 
-    /// `earlier AND path TEST`.
-    pub(crate) fn and(earlier: Option<Self>, path: &str, test: Test) -> Self {
-        let Self { root, mut fields } =
-            earlier.unwrap_or(Self { root: Node::All(Vec::new()), fields: Vec::new() });
-        let test = Node::Test(fields.len(), test);
-        fields.push(Field {
-            path: path.to_owned(),
-            case: Case::Exact,
-            is_extended: path::is_extended(path),
-            has_new_time: false,
-            id_order: None,
-            tokenizer: None,
-        });
-        Self { root: Node::All(vec![root, test]), fields }
-    }
-
     /// Compares the text of each field in the case that `case_of` gives for its path.
     #[must_use]
     pub fn ignoring_case(mut self, case_of: impl Fn(&str) -> Case) -> Self {

@@ -1,14 +1,13 @@
-//! Parses `orderBy` (AIP-132), and the filters that a single range can serve: comparisons joined by `AND`.
+//! Parses `orderBy` (AIP-132), and the fields, operators and values of a filter.
 
 use std::borrow::Cow;
 use std::cmp::Ordering;
 
 use serde_json::value::RawValue;
 
-use crate::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
+use crate::limits::{FILTER_BYTES_MAX, INDEX_FIELDS_MAX, NUMBER_DIGITS_MAX};
 use crate::query::value::Value;
-use crate::query::{Invalid, arrays, path, spelling};
-use crate::wire::FieldKind;
+use crate::query::{Invalid, path, spelling};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operator {
@@ -41,79 +40,33 @@ const OPERATORS: [(&str, Operator); 5] = [
     ("=", Operator::Equal),
 ];
 
+/// One field of an `orderBy`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Operand<'a> {
-    Literal(Value<'a>),
-    /// From `?FIELD=VALUE`. The index decides its type.
-    Parameter(&'a str),
-}
-
-impl<'a> Operand<'a> {
-    /// The value to compare a field of this type with; `None` if the types differ.
-    pub fn as_kind(&self, kind: FieldKind) -> Option<Value<'a>> {
-        let value = match self {
-            Self::Literal(value) => value.clone(),
-            Self::Parameter(text) if matches!(kind, FieldKind::String | FieldKind::Timestamp) => {
-                return Value::Text(Cow::Borrowed(*text)).indexed_as(kind);
-            }
-            Self::Parameter(text) => Value::from_json(text).filter(|value| *value != Value::Null)?,
-        };
-        value.kind().is_none_or(|own| own == kind).then_some(value)
-    }
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Comparison<'a> {
-    pub field: Cow<'a, str>,
-    pub operator: Operator,
-    pub operand: Operand<'a>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order<'a> {
-    pub field: Cow<'a, str>,
+pub struct Order {
+    /// The canonical path.
+    pub field: String,
+    /// The path as it is written.
+    pub written: String,
     pub descending: bool,
 }
 
-/// Which documents a query asks for, and in which order.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Criteria<'a> {
-    pub comparisons: Vec<Comparison<'a>>,
-    pub order: Vec<Order<'a>>,
-}
-
-impl<'a> Criteria<'a> {
-    /// Parses `filter`, `orderBy` and the `FIELD=VALUE` parameters. Each may be empty.
-    ///
-    /// # Errors
-    /// Names the parameter, and the position of a syntax error.
-    pub fn parse(filter: &'a str, order_by: &'a str, equal: &'a [(String, String)]) -> Result<Self, Invalid> {
-        let mut comparisons = Parser::new("filter", filter)?.list(Parser::comparison, Parser::and)?;
-        let order = Parser::new("orderBy", order_by)?.list(Parser::order, Parser::comma)?;
-        for (field, value) in equal {
-            path::validate_single(field, field)?;
-            within(field, value.len(), FILTER_BYTES_MAX, "bytes")?;
-            comparisons.push(Comparison {
-                field: path::canonical(field),
-                operator: Operator::Equal,
-                operand: Operand::Parameter(value),
-            });
+/// Parses an `orderBy`, which may be empty.
+///
+/// # Errors
+/// Gives the position of a syntax error, or the limit that is exceeded.
+pub fn parse_order(order_by: &str) -> Result<Vec<Order>, Invalid> {
+    let (mut parser, mut order) = (Parser::bounded("orderBy", order_by, FILTER_BYTES_MAX)?, Vec::new());
+    while !parser.rest.is_empty() {
+        if !order.is_empty() && !parser.skip(",") {
+            return Err(parser.expected("asc, desc or a comma"));
         }
-        list_within("filter", comparisons.len(), FILTER_COMPARISONS_MAX, "comparisons")?;
-        within("orderBy", order.len(), INDEX_FIELDS_MAX, "fields")?;
-        Ok(Self { comparisons, order })
+        let written = parser.field()?.into_owned();
+        let field = canonical(Cow::Borrowed(&written)).into_owned();
+        path::validate_single(&field, "orderBy")?;
+        order.push(Order { field, written, descending: !parser.keyword("asc") && parser.keyword("desc") });
     }
-
-    pub fn is_empty(&self) -> bool {
-        self.comparisons.is_empty() && self.order.is_empty()
-    }
-}
-
-/// The paths of an `orderBy` as they are written. Empty if it is malformed.
-pub(crate) fn written_order(order_by: &str) -> Vec<Cow<'_, str>> {
-    let parser = Parser::new("orderBy", order_by);
-    let paths = parser.and_then(|parser| parser.list(Parser::ordered_path, Parser::comma));
-    paths.unwrap_or_default()
+    within("orderBy", order.len(), INDEX_FIELDS_MAX, "fields")?;
+    Ok(order)
 }
 
 pub(crate) fn within(parameter: &str, count: usize, limit: usize, unit: &str) -> Result<(), Invalid> {
@@ -144,40 +97,9 @@ pub(crate) struct Parser<'a> {
 }
 
 impl<'a> Parser<'a> {
-    fn new(parameter: &'static str, text: &'a str) -> Result<Self, Invalid> {
-        Self::bounded(parameter, text, FILTER_BYTES_MAX)
-    }
-
     pub fn bounded(parameter: &'static str, text: &'a str, bytes_max: usize) -> Result<Self, Invalid> {
         within(parameter, text.len(), bytes_max, "bytes")?;
         Ok(Self { parameter, text, rest: text.trim_start() })
-    }
-
-    fn list<T>(
-        mut self,
-        item: fn(&mut Self) -> Result<T, Invalid>,
-        separator: fn(&mut Self) -> Result<(), Invalid>,
-    ) -> Result<Vec<T>, Invalid> {
-        let mut items = Vec::new();
-        while !self.rest.is_empty() {
-            if !items.is_empty() {
-                separator(&mut self)?;
-            }
-            items.push(item(&mut self)?);
-        }
-        Ok(items)
-    }
-
-    fn comparison(&mut self) -> Result<Comparison<'a>, Invalid> {
-        let field = canonical(self.field()?);
-        let operator = self.operator().ok_or_else(|| self.expected("one of =, <, <=, > and >="))?;
-        if path::has_each(&field) && self.token() != "null" {
-            return Err(Invalid::new(self.parameter, arrays::explain(&field)));
-        }
-        if self.token().eq_ignore_ascii_case("TIMESTAMP") {
-            return Err(self.expected("a JSON literal"));
-        }
-        Ok(Comparison { field, operator, operand: Operand::Literal(self.value(operator)?) })
     }
 
     pub fn operator(&mut self) -> Option<Operator> {
@@ -197,17 +119,6 @@ impl<'a> Parser<'a> {
         Ok(value)
     }
 
-    fn order(&mut self) -> Result<Order<'a>, Invalid> {
-        let field = canonical(self.field()?);
-        path::validate_single(&field, self.parameter)?;
-        Ok(Order { field, descending: !self.keyword("asc") && self.keyword("desc") })
-    }
-
-    fn ordered_path(&mut self) -> Result<Cow<'a, str>, Invalid> {
-        let path = { *self }.field()?;
-        self.order().map(|_| path)
-    }
-
     /// A path as it is written.
     pub fn field(&mut self) -> Result<Cow<'a, str>, Invalid> {
         let token = self.token();
@@ -221,18 +132,6 @@ impl<'a> Parser<'a> {
         path::validate(&field, self.parameter)?;
         self.skip(token);
         Ok(field)
-    }
-
-    fn and(&mut self) -> Result<(), Invalid> {
-        if self.keyword("AND") {
-            Ok(())
-        } else {
-            Err(self.misspelled("AND (OR and NOT are not supported)", spelling::of_connective))
-        }
-    }
-
-    fn comma(&mut self) -> Result<(), Invalid> {
-        if self.skip(",") { Ok(()) } else { Err(self.expected("asc, desc or a comma")) }
     }
 
     /// The next JSON string, path with a leading dot or bare word, without consuming it. Empty if there is none.

@@ -200,7 +200,7 @@ fn of_bare(rest: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use crate::query::Expression;
-    use crate::query::filter::Criteria;
+    use crate::query::filter::parse_order;
 
     #[test]
     fn other_languages_get_an_error_with_the_right_spelling() {
@@ -277,15 +277,9 @@ mod tests {
             let detail = Expression::parse(text).unwrap_err().detail;
             assert!(detail.contains(advice), "{text}: {detail}");
         }
-        for (filter, order_by, advice) in [
-            ("a = 'x'", "", r#"write "x""#),
-            ("a = 1 && b = 2", "", "write AND"),
-            ("", "ORDER BY price", "price desc, name"),
-            ("", r#"{"price": -1}"#, "price desc, name"),
-            ("", "price desc NULLS LAST", "price desc, name"),
-        ] {
-            let detail = Criteria::parse(filter, order_by, &[]).unwrap_err().detail;
-            assert!(detail.contains(advice), "{filter}{order_by}: {detail}");
+        for order_by in ["ORDER BY price", r#"{"price": -1}"#, "price desc NULLS LAST"] {
+            let detail = parse_order(order_by).unwrap_err().detail;
+            assert!(detail.contains("price desc, name"), "{order_by}: {detail}");
         }
     }
 }

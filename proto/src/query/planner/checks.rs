@@ -183,7 +183,7 @@ impl PathCheck {
         Invalid::new(&self.member, &self.advice)
     }
 
-    /// Adds the checks of one reply to those of the others. An older node sends none.
+    /// Adds the checks of one reply to those of the others.
     #[doc(hidden)]
     pub fn merge(all: &mut Vec<Self>, reply: Vec<Self>) {
         if all.is_empty() {

@@ -5,6 +5,4 @@ pub(crate) mod arrays;
 pub(crate) mod checks;
 #[doc(hidden)]
 pub mod expansion;
-pub mod plan;
 pub mod search;
-pub(crate) mod shape;

@@ -1,4 +1,4 @@
-//! Plans `:query`: chooses the index that narrows the filter most, and leaves the rest of the filter to the nodes.
+//! Plans a query: chooses the index that narrows the filter most, and leaves the rest of the filter to the nodes.
 //! They also sort, if no index has the order. `search/planner.rs` has the steps of that choice.
 //!
 //! Rows are ordered by **rank** (see `Select` in `data.proto`). A page token holds a rank and no shard, so it survives
@@ -48,7 +48,7 @@ pub(crate) use self::omission::Omission;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
 pub(crate) use self::text_times::TextTime;
-pub use self::url::UrlPlan;
+pub use self::url::UrlQuery;
 
 use self::fit::Fit;
 use self::guard::Guard;
@@ -59,13 +59,12 @@ use self::turns::Turn;
 use self::words::{BY_MATCH, MATCH};
 use crate::ClusterMap;
 use crate::error::{Problem, ProblemType};
-use crate::format::{self, Feature};
+use crate::format;
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
-use crate::query::expression::Test;
-use crate::query::filter::{Criteria, within, written_order};
+use crate::query::filter::{parse_order, within};
 use crate::query::path::{self, Found, Lookup, PerPath};
-use crate::query::{Expression, Invalid, Projection, plan, row};
+use crate::query::{Expression, Invalid, Projection, row};
 use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
 
@@ -82,14 +81,10 @@ pub struct Search {
     request: QueryRequest,
     filter: Option<Expression>,
     order: Vec<Key>,
-    /// One index must serve the whole filter. `url.rs` asks for that to keep the plans of earlier releases.
-    exact: bool,
     /// The query came in a URL, which cannot ask for a scan, so an index or a list of ids must find the matches.
     is_in_url: bool,
     /// The filter is a rule or the `where` of an index, whose meaning no index changes.
     is_definition: bool,
-    /// The `FIELD=VALUE` of a URL, which `filter` has and its text lacks.
-    parameters: Vec<(String, Test)>,
     checks: Vec<PathCheck>,
     /// Only these partitions are read, which the filter names.
     partitions: Option<BTreeSet<String>>,
@@ -156,14 +151,18 @@ pub struct Selection {
     pub(crate) sort: Option<wire::Sort>,
     /// `expand` may end its page after any document.
     pub(crate) expands: bool,
-    /// The data format that nodes must know for its filter and fields.
-    pub(crate) format: u32,
     /// Ties page tokens to the query.
     fingerprint: u64,
 }
 
 fn bad(invalid: Invalid) -> Problem {
     Problem::invalid(ProblemType::BadParameter, invalid)
+}
+
+fn bad_token() -> Problem {
+    let detail =
+        "does not belong to this query; start again without it, or repeat the first page's parameters";
+    Problem::invalid(ProblemType::BadPageToken, Invalid::new("pageToken", detail))
 }
 
 /// The refusal of a likely mistake. It says how to run the query anyway.
@@ -183,16 +182,13 @@ impl Search {
         request.filter.take_if(|filter| filter.trim().is_empty());
         request.page_token.take_if(|token| token.is_empty());
         let filter = request.filter.as_deref().map(Expression::parse).transpose().map_err(bad)?;
-        let order =
-            Criteria::parse("", request.order_by.as_deref().unwrap_or_default(), &[]).map_err(bad)?.order;
-        let ordered = written_order(request.order_by.as_deref().unwrap_or_default());
+        let ordered = parse_order(request.order_by.as_deref().unwrap_or_default()).map_err(bad)?;
         let is_match =
             |written: &str| written == MATCH && filter.as_ref().is_some_and(Expression::has_search);
-        let order: Vec<_> = order
-            .into_iter()
-            .zip(&ordered)
-            .map(|(key, written)| Key {
-                path: if is_match(written) { BY_MATCH.to_owned() } else { key.field.into_owned() },
+        let order: Vec<_> = ordered
+            .iter()
+            .map(|key| Key {
+                path: if is_match(&key.written) { BY_MATCH.to_owned() } else { key.field.clone() },
                 descending: key.descending,
             })
             .collect();
@@ -206,16 +202,14 @@ impl Search {
         for check in &mut checks {
             check.excludes_value &= guard::is_write(&request);
         }
-        let paths = ordered.iter().filter(|path| !is_match(path));
+        let paths = ordered.iter().map(|key| key.written.as_str()).filter(|path| !is_match(path));
         checks.extend(paths.filter_map(|path| PathCheck::of(path, "orderBy", PathUse::AnyValue)));
         Ok(Self {
             request,
             filter,
             order,
-            exact: false,
             is_in_url: false,
             is_definition: false,
-            parameters: Vec::new(),
             checks,
             partitions: None,
             aggregated: Vec::new(),
@@ -326,7 +320,7 @@ impl Search {
                 || (terms.allows_order_alone() && (!could_narrow || !fit.index.condition.is_empty()))
                 || saves_sort(fit)
         };
-        let fits = scope.fits(terms).into_iter().filter(|fit| serves(fit) && (fit.is_whole || !self.exact));
+        let fits = scope.fits(terms).into_iter().filter(serves);
         fits.min_by_key(|fit| {
             let is_ready = fit.index.state() == IndexState::Ready;
             let is_ordered = !scope.is_misordered_by(fit.index);
@@ -356,12 +350,6 @@ impl Search {
 }
 
 impl Selection {
-    /// The single range of `plan`, in which a row's rank is its position. Its tokens are those of the plan.
-    pub(crate) fn of_range(plan: &plan::Plan, scan: wire::IndexScan) -> Self {
-        let (index, partition) = (Some(plan.index.clone()), plan.partition.clone());
-        Self { index, partition, claim: plan.claim.clone(), ..Self::of_scan(scan) }
-    }
-
     /// Reads `scan`, with the defaults for everything else.
     fn of_scan(scan: wire::IndexScan) -> Self {
         Self {
@@ -396,7 +384,6 @@ impl Selection {
             omission: None,
             sorted_instead: None,
             sort: None,
-            format: Feature::Queries.format(),
             fingerprint: 0,
         }
     }
@@ -458,7 +445,7 @@ impl Selection {
         prefixes.sort_unstable();
         let range = |prefix: &Vec<u8>| {
             let position = |rest: &[u8]| [&prefix[..], rest].concat();
-            let end = if scan.end.is_empty() { plan::after(prefix) } else { position(&scan.end) };
+            let end = if scan.end.is_empty() { row::after(prefix) } else { position(&scan.end) };
             wire::PositionRange { start: position(&scan.start).into(), end: end.into() }
         };
         (!prefixes.is_empty()).then(|| prefixes.iter().map(range).collect())
@@ -509,12 +496,10 @@ impl Selection {
 
     /// Nodes only narrow their ranges by a rank, so a forged token reveals nothing.
     fn resume(&mut self, token: &str) -> Result<(), Problem> {
-        let decoded = decode(token).ok_or_else(plan::bad_token)?;
         // Encoding it again compares both the index and the checksum.
-        if self.token(&decoded.rank) != token {
-            return Err(plan::bad_token());
-        }
-        self.after = Some(decoded.rank);
+        let own = decode(token).map(|decoded| decoded.rank).filter(|rank| self.token(rank) == token);
+        let rank = own.or_else(|| self.rank_in_range_token(&URL_SAFE_NO_PAD.decode(token).ok()?));
+        self.after = Some(rank.ok_or_else(bad_token)?);
         self.skip = 0;
         Ok(())
     }

@@ -45,7 +45,6 @@ async fn queries(http: &Http) -> Result<()> {
         ("email=a&page=2", "page", None),
         ("filter=email=7", "filter", None),
         ("filter=email=a", "filter", None),
-        ("filter=email=null", "filter", None),
         (&format!("filter=email=\"{}\"", "x".repeat(4096)), "filter", Some(4096)),
         (&format!("filter={}", ["a=1"; 65].join(" AND ")), "filter", Some(64)),
         ("a=1&b=1&c=1&d=1&e=1", "a", None),
@@ -54,6 +53,7 @@ async fn queries(http: &Http) -> Result<()> {
             names(http.get(&format!("{path}?{query}")), ProblemType::BadParameter, field, limit).await?;
         }
     }
+    names(http.get("/v1/strict?filter=email=null"), ProblemType::NoIndex, "filter", None).await?;
     let detail = http.get("/v1/strict?filter=age>7").refused(ProblemType::NoIndex).await?.detail.clone();
     ensure!(
         detail.ends_with(r#"strict/indexes/byAge {"fields":[{"field":"age","type":"number"}]}"#),

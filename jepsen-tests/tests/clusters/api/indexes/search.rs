@@ -194,18 +194,13 @@ async fn refusals(http: &Http) -> Result<()> {
         let problem = http.post("/v1/articles:query", &body).refused(ProblemType::BadParameter).await?;
         check_eq!((problem.field.as_deref(), problem.limit), (Some(field), limit));
     }
-    for (parameters, advice) in [
-        ("offset=2", "\"skip\""),
-        ("fields=a", ":query"),
-        ("score=x", "type"),
-        ("filter=draft!=true", ":query"),
+    for (parameters, kind, advice) in [
+        ("offset=2", ProblemType::BadParameter, "\"skip\""),
+        ("fields=a", ProblemType::BadParameter, ":query"),
+        ("score=x", ProblemType::BadParameter, "type"),
+        ("filter=draft!=true", ProblemType::NoIndex, ":query"),
     ] {
-        let detail = http
-            .get(&format!("/v1/articles?{parameters}"))
-            .refused(ProblemType::BadParameter)
-            .await?
-            .detail
-            .clone();
+        let detail = http.get(&format!("/v1/articles?{parameters}")).refused(kind).await?.detail.clone();
         ensure!(detail.contains(advice) && !detail.contains("PUT"), "{detail}");
     }
     Ok(())

@@ -217,10 +217,6 @@ impl Groups {
 
     /// Adds a group of a node's reply.
     pub fn merge(&mut self, mut other: AggregateGroup) {
-        // An older node does not say what it skipped, but that is nothing if every document had a number.
-        for value in other.values.iter_mut().filter(|value| value.terms == other.count) {
-            value.skipped = Some(0);
-        }
         let Some(group) = self.groups.get_mut(&other.key) else {
             // A slice would keep the whole message in memory.
             other.key = Bytes::copy_from_slice(&other.key);

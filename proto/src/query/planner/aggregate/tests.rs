@@ -242,22 +242,6 @@ fn each_group_counts_the_values_that_its_sums_skip() {
 }
 
 #[test]
-fn what_an_older_node_skips_is_unknown_unless_it_had_only_numbers() {
-    let plan = plan(json!({"select": {"s": {"sum": "n"}}})).unwrap();
-    let (number, text) = (r#"{"n":1}"#, r#"{"n":"one"}"#);
-    for (document, expected) in [(number, Some(1)), (text, None), ("{}", None)] {
-        let mut older = reply(&plan, &[number, document]).groups.remove(0);
-        older.values[0].skipped = None;
-        let newer = reply(&plan, &[text]).groups.remove(0);
-        for parts in [[&older, &newer], [&newer, &older]] {
-            let mut groups = Groups::new(plan.request.clone());
-            parts.into_iter().for_each(|part| groups.merge(part.clone()));
-            assert_eq!(plan.item(groups.take().groups.remove(0)).skipped["s"], expected, "{document}");
-        }
-    }
-}
-
-#[test]
 fn what_is_malformed_or_too_large_is_refused() {
     for (request, field) in [
         (json!({}), "select"),

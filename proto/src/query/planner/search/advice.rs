@@ -7,13 +7,16 @@ use super::fit::Fit;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
 use super::words::BY_MATCH;
+use crate::ClusterMap;
 use crate::error::{Problem, ProblemType};
 use crate::format::Feature;
 use crate::http_api::{FieldType, Folding, Index};
-use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX};
-use crate::query::shape::{GUESSED_TYPES, suggested_name};
-use crate::query::{Case, Invalid, arrays, path, plan};
+use crate::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX};
+use crate::query::{Case, Invalid, arrays, path};
 use crate::wire::{self, FieldKind, IndexField, IndexState};
+
+const GUESSED_TYPES: &str =
+    "check the guessed types, because an index rejects writes of any other type, then ";
 
 fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
     scope.usable.iter().copied().flat_map(|index| &index.fields).find(|field| field.path == path)
@@ -81,7 +84,7 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
 /// The problem for a query that no index serves, with the best advice for it.
 pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
-        return plan::building(fit.index);
+        return building(fit.index);
     }
     let (is_in_url, missing) = (scope.search.is_in_url, missing(scope, terms));
     let advice = || {
@@ -128,6 +131,15 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     let mut problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
     (problem.can_scan, problem.suggested_index, problem.needs_query) =
         (can_scan, suggested_index, needs_query);
+    problem
+}
+
+/// The problem for a query that `index` will serve once it is ready.
+pub(super) fn building(index: &wire::IndexInfo) -> Problem {
+    let wire::IndexInfo { name, operation, .. } = index;
+    let detail = format!("index {name} is still being built; see /admin/v1/operations/{operation}");
+    let mut problem = Problem::new(ProblemType::IndexBuilding, detail);
+    problem.index = Some(name.clone());
     problem
 }
 
@@ -180,7 +192,7 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 }
 
 /// Names a partial index that would narrow the query, but may lack some of its matches.
-pub(super) fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let index = scope.map.indexes_of(scope.collection.id).find(|index| {
         index.partition_scope == scope.partition.is_some()
             && scope.usable.iter().chain(&scope.word_indexes).all(|usable| usable.id != index.id)
@@ -212,7 +224,7 @@ fn overruled(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 }
 
 /// A hint for a query that probably means something else, so that an index for it would find nothing.
-pub(super) fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let of_term = |term: &Term<'_>| {
         let (path, field) = (term.path, indexed(scope, term.path)?);
         let has_text = term.kinds().contains(&FieldKind::String);
@@ -302,4 +314,23 @@ fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
         scope.collection.name,
         suggested_name(scope.map, scope.collection.id, &paths)
     )
+}
+
+/// `byAddressCity` for `address.city`, or `byAddressCity2` if that is taken.
+fn suggested_name(map: &ClusterMap, collection: u32, paths: &[&str]) -> String {
+    let mut name = "by".to_owned();
+    for word in paths.iter().flat_map(|path| path.split(|letter: char| !letter.is_ascii_alphanumeric())) {
+        let mut letters = word.chars();
+        name.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+        name.extend(letters);
+    }
+    name.truncate(INDEX_NAME_BYTES_MAX);
+    let (mut free, mut number) = (name.clone(), 1_u32);
+    while map.indexes_of(collection).any(|index| index.name == free) {
+        number += 1;
+        let suffix = number.to_string();
+        name.truncate(INDEX_NAME_BYTES_MAX - suffix.len());
+        free = format!("{name}{suffix}");
+    }
+    free
 }

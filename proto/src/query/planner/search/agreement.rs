@@ -120,16 +120,8 @@ fn every_plan_has_the_matches_of_a_scan() {
         };
         let expected = ids(&run(&plan("", true).unwrap(), &as_text));
         let scan = plan(order_by, true).unwrap();
-        let in_url = UrlPlan::new(&map, &collection, None, (&filter, order_by, &[])).map(|plan| match plan {
-            UrlPlan::Range(plan) => {
-                let (start, end) = (plan.start.clone().into(), plan.end.clone().into());
-                Selection::of_range(
-                    &plan,
-                    wire::IndexScan { start, end, reverse: plan.reverse, ..Default::default() },
-                )
-            }
-            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => *selection,
-        });
+        let in_url =
+            UrlQuery { filter: &filter, order_by, ..Default::default() }.plan(&map, &collection, None);
         let place = |document: &&wire::Document| {
             let mut rank = Vec::new();
             for key in scan.sort.iter().flat_map(|sort| &sort.keys) {

@@ -49,7 +49,8 @@ impl Search {
             _ => None,
         })?;
         let is_partition_inferred = self.request.page_token.is_none();
-        let planned = self.plan_in(map, collection, Some(&id));
+        // The filter narrows the query to the partition, so a URL may read all of that.
+        let planned = Self { is_in_url: false, ..self.clone() }.plan_in(map, collection, Some(&id));
         Some(planned.map(|selection| Selection { is_partition_inferred, ..selection }))
     }
 
@@ -94,7 +95,7 @@ impl Search {
         let has_other_spellings = terms.says_time("id")
             || map.case_of(collection.id, "id").is_some_and(|case| case != Case::Exact)
             || fields.any(|field| field.path == "id" && field.kind() == wire::FieldKind::Timestamp);
-        collection.sort_key && !self.exact && !has_other_spellings
+        collection.sort_key && !has_other_spellings
     }
 
     pub(super) fn has_range(&self) -> bool {
@@ -172,7 +173,7 @@ impl Scope<'_> {
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.
-        !self.collection.sort_key && self.map.has(Feature::IdOrder) && !self.usable.iter().any(has_text)
+        !self.collection.sort_key && !self.usable.iter().any(has_text)
     }
 
     /// The string bounds on `id` in its filter.

@@ -18,10 +18,9 @@
 use super::fit::Fit;
 use super::scope::{Access, Scope};
 use super::terms::Terms;
-use super::{BY_KEY, Omission, SORTED, Search, Selection, advice, bad, decode};
+use super::{BY_KEY, Omission, SORTED, Search, Selection, advice, bad, bad_token, decode};
 use crate::ClusterMap;
 use crate::error::Problem;
-use crate::query::plan;
 use crate::wire::{self, IndexState};
 
 /// The order of the documents' keys, or its reverse.
@@ -67,7 +66,7 @@ impl Search {
 
     fn sort_key_order(&self, scope: &Scope<'_>) -> Option<KeyOrder> {
         let [key] = self.order.as_slice() else { return None };
-        if scope.partition.is_none() || self.exact || key.path != "sort" {
+        if scope.partition.is_none() || key.path != "sort" {
             return None;
         }
         // Keys are ordered as text, which is not always the order of times.
@@ -86,7 +85,7 @@ impl<'a> Planner<'a> {
             return Ok(selection);
         }
         let mut selection = match best {
-            Some(fit) if is_ready(&fit) => self.read_index(fit)?,
+            Some(fit) if is_ready(&fit) => self.read_index(fit),
             building => {
                 let found = by_key.map(|order| self.read_by_key(order)).or_else(|| self.read_and_sort());
                 // A later page may continue the fallback of the first, which can read a whole partition.
@@ -94,11 +93,6 @@ impl<'a> Planner<'a> {
                 found.filter(|found| may_scan || found.is_narrowed()).ok_or_else(|| self.refusal(building))?
             }
         };
-        debug_assert!(
-            !self.search.exact || selection.index.is_some(),
-            "an index must serve the whole filter, but the plan reads {:?}",
-            selection.scan
-        );
 
         let sorts_many = selection.sorts() && selection.ids.is_none() && !self.search.has_range();
         if selection.scans() || sorts_many {
@@ -142,7 +136,7 @@ impl<'a> Planner<'a> {
     /// The order in which reading by key serves the query. `None` if it does not.
     fn order_without_index(&self) -> Option<KeyOrder> {
         let search = self.search;
-        if search.order.is_empty() && !search.exact {
+        if search.order.is_empty() {
             let may_scan = search.reads_by_key() || self.scope.partition.is_some() || search.filter.is_none();
             return may_scan.then_some(KeyOrder { reverse: false });
         }
@@ -161,20 +155,17 @@ impl<'a> Planner<'a> {
         self.search.filter.is_none() && self.continued == Some(SORTED)
     }
 
-    fn read_index(&self, fit: Fit<'a>) -> Result<Selection, Problem> {
-        if self.search.exact {
-            self.terms.check_types(fit.index).map_err(bad)?;
-        }
+    fn read_index(&self, fit: Fit<'a>) -> Selection {
         // One document has no order and no second page, so reading it by key changes only the cost.
         if let Some(ids) = self.scope.ids(&self.terms)
             && ids.len() <= 1
             && self.token.is_none()
         {
-            return Ok(self.scope.selection(Access::Ids(ids)));
+            return self.scope.selection(Access::Ids(ids));
         }
         let needs_sort = self.scope.misorders_ids(&self.terms, fit.index);
         let selection = self.scope.selection(Access::Index(Box::new(fit)));
-        Ok(if needs_sort { self.scope.sorted(selection) } else { selection })
+        if needs_sort { self.scope.sorted(selection) } else { selection }
     }
 
     /// Reads the ids that the filter lists, or else all documents.
@@ -193,7 +184,7 @@ impl<'a> Planner<'a> {
     /// `None` if nothing finds the matches, or the query must not be sorted.
     fn read_and_sort(&self) -> Option<Selection> {
         // A misspelled order such as `-created` would leave the documents unsorted.
-        if self.search.exact || advice::order_hint(&self.scope, &self.terms).is_some() {
+        if advice::order_hint(&self.scope, &self.terms).is_some() {
             return None;
         }
         let found = match self.scope.unordered() {
@@ -216,9 +207,9 @@ impl<'a> Planner<'a> {
         match building {
             Some(fit) => {
                 assert!(!is_ready(&fit), "the ready index {} was passed over", fit.index.id);
-                plan::building(fit.index)
+                advice::building(fit.index)
             }
-            None if self.continues_without_index() => plan::bad_token(),
+            None if self.continues_without_index() => bad_token(),
             None => advice::no_index(&self.scope, &self.terms),
         }
     }

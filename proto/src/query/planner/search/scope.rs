@@ -16,10 +16,9 @@ use super::terms::{Relation, Terms};
 use super::words::{BY_MATCH, MATCH};
 use super::{Search, Selection};
 use crate::ClusterMap;
-use crate::format::Feature;
 use crate::limits::{ID_BYTES_MAX, IN_VALUES_MAX, PAGE_SIZE_DEFAULT};
 use crate::query::value::Value;
-use crate::query::{Case, Expression, path, row};
+use crate::query::{Case, Expression, row};
 use crate::wire::{self, FieldKind, IndexInfo, IndexState, Tokenizer};
 
 impl IndexInfo {
@@ -163,11 +162,7 @@ impl<'a> Scope<'a> {
         if self.search.partitions.is_some() {
             return self.search.partitions.clone();
         }
-        if self.collection.sort_key
-            || self.partition.is_some()
-            || self.search.exact
-            || self.case("id") != Case::Exact
-        {
+        if self.collection.sort_key || self.partition.is_some() || self.case("id") != Case::Exact {
             return None;
         }
         let listed = terms.on("id").filter(|term| term.relation == Relation::OneOf && !term.is_time);
@@ -305,8 +300,6 @@ impl<'a> Scope<'a> {
         }
         select.projects = request.fields.is_some();
         select.fields = request.fields.clone().unwrap_or_default();
-        let is_dotted = select.fields.iter().any(|field| path::is_extended(field));
-        let least = if is_dotted { Feature::ExtendedQueries } else { Feature::Queries };
         Selection {
             index: index.cloned(),
             partition: self.partition.map(str::to_owned),
@@ -317,7 +310,6 @@ impl<'a> Scope<'a> {
             total_size: request.total_size == Some(true),
             expands: request.expand.is_some(),
             ids,
-            format: least.format().max(filter.as_ref().map_or(0, Expression::format)),
             fingerprint,
             ..Selection::of_scan(scan)
         }

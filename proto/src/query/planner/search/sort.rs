@@ -9,12 +9,12 @@ use bytes::Bytes;
 
 use crate::decimal::Decimal;
 use crate::limits::{INDEX_FIELDS_MAX, PAGE_BYTES_MAX, QUERY_ROWS_MAX, SORT_RANK_BYTES_MAX};
+use crate::query::Invalid;
 use crate::query::expression::encode_id;
 use crate::query::filter::within;
 use crate::query::path::{self, Found};
-use crate::query::row::{Source, invert, key_position};
+use crate::query::row::{self, Source, invert, key_position};
 use crate::query::value::Value;
-use crate::query::{Invalid, plan};
 use crate::wire;
 
 /// In a position, the id follows its hash and its length.
@@ -49,7 +49,7 @@ impl wire::SortKey {
 /// `rank` itself, or if it is too long for a token, a short one after it.
 pub(crate) fn rounded_up(rank: &Bytes) -> Bytes {
     match rank.split_at_checked(SORT_RANK_BYTES_MAX) {
-        Some((prefix, [_, ..])) => plan::after(prefix).into(),
+        Some((prefix, [_, ..])) => row::after(prefix).into(),
         Some((_, [])) | None => rank.clone(),
     }
 }

@@ -1,12 +1,11 @@
 //! The parts of a filter and an order that an index can serve.
 
-use crate::http_api::FieldType;
 use crate::query::expression::{Node, Test};
 use crate::query::filter::Operator;
 use crate::query::like::Pattern;
 use crate::query::value::Value;
 use crate::query::words::Query;
-use crate::query::{Case, Expression, Invalid};
+use crate::query::{Case, Expression};
 use crate::wire::{self, FieldKind};
 
 /// One field of an order.
@@ -56,8 +55,6 @@ pub(super) struct Terms<'a> {
     pub has_others: bool,
     /// The fields that it requires with `!= null`, `LIKE` or `IS`.
     required: Vec<&'a str>,
-    /// Some term was written with `OR`.
-    pub has_or: bool,
     /// The order, without fields that have only one value.
     pub order: Vec<&'a Key>,
     /// The direction of ties.
@@ -94,7 +91,6 @@ impl<'a> Terms<'a> {
             self.required.extend(filter.fields.get(*field).map(|field| field.path.as_str()));
         }
         if let Some(term) = Term::of(filter, node).filter(is_served) {
-            self.has_or |= matches!(node, Node::Any(_));
             self.has_others |= term.relation == Relation::Prefix;
             self.list.push(term);
         } else {
@@ -203,19 +199,6 @@ impl<'a> Terms<'a> {
 
     pub fn on(&self, path: &str) -> impl Iterator<Item = &Term<'a>> {
         self.list.iter().filter(move |term| term.path == path)
-    }
-
-    /// Refuses values of another type than the index's.
-    pub fn check_types(&self, index: &wire::IndexInfo) -> Result<(), Invalid> {
-        for field in &index.fields {
-            if self.on(&field.path).flat_map(|term| term.kinds()).any(|kind| kind != field.kind()) {
-                let (path, name, kind) = (&field.path, &index.name, FieldType::from(field.kind()));
-                let detail =
-                    format!("{path:?} is a {kind} in index {name}, so it must be compared with a {kind}");
-                return Err(Invalid::new("filter", detail));
-            }
-        }
-        Ok(())
     }
 }
 

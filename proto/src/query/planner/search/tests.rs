@@ -20,8 +20,8 @@ fn posted(map: &ClusterMap, filter: &str, order_by: &str, scan: bool) -> Result<
     Search::new(request)?.plan(map, &wire::CollectionInfo::default(), None)
 }
 
-fn in_url(filter: &str, order_by: &str) -> Result<UrlPlan, Problem> {
-    UrlPlan::new(&map(IndexState::Ready), &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
+fn in_url(map: &ClusterMap, filter: &str, order_by: &str) -> Result<Selection, Problem> {
+    UrlQuery { filter, order_by, ..Default::default() }.plan(map, &wire::CollectionInfo::default(), None)
 }
 
 #[test]
@@ -62,13 +62,13 @@ fn a_likely_mistake_gets_a_hint_instead_of_an_index() {
         (r#"board:"x""#, "", "board = VALUE"),
     ] {
         for problem in
-            [posted(&map, filter, order_by, false).unwrap_err(), in_url(filter, order_by).unwrap_err()]
+            [posted(&map, filter, order_by, false).unwrap_err(), in_url(&map, filter, order_by).unwrap_err()]
         {
             assert!(problem.detail.contains(hint) && !problem.detail.contains("PUT"), "{}", problem.detail);
             assert!(!problem.can_scan && problem.suggested_index.is_none(), "{}", problem.detail);
         }
     }
-    assert!(posted(&map, "", "-up", false).is_ok() && in_url("", "-up").is_ok());
+    assert!(posted(&map, "", "-up", false).is_ok() && in_url(&map, "", "-up").is_ok());
 }
 
 #[test]
@@ -141,7 +141,8 @@ fn a_partial_index_serves_the_filters_that_imply_its_condition() {
         assert_eq!(described(&map, filter, ""), expected, "{filter}");
     }
     let parameter = [("email".to_owned(), "a".to_owned())];
-    assert!(UrlPlan::new(&map, &wire::CollectionInfo::default(), None, ("", "", &parameter)).is_ok());
+    let url = UrlQuery { equal: &parameter, ..Default::default() };
+    assert!(url.plan(&map, &wire::CollectionInfo::default(), None).is_ok());
 }
 
 #[test]
@@ -264,8 +265,7 @@ fn a_mistake_that_a_definition_proves_is_refused_unless_strict_is_false() {
             assert!(detail.unwrap_or_default().contains(advice.unwrap_or_default()), "{filter}");
         }
         if advice.is_some() {
-            let in_url = UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]));
-            assert_eq!(in_url.unwrap_err().status, 400, "{filter}");
+            assert_eq!(in_url(&map, filter, order_by).unwrap_err().status, 400, "{filter}");
         }
     }
 }
@@ -423,10 +423,7 @@ fn advice_never_names_an_index_that_exists() {
     for advice in [
         posted(&map, filter, "", false).unwrap_err().detail.clone(),
         posted(&map, filter, "", true).unwrap().advice.unwrap(),
-        UrlPlan::new(&map, &wire::CollectionInfo::default(), None, (filter, "", &[]))
-            .unwrap_err()
-            .detail
-            .clone(),
+        in_url(&map, filter, "").unwrap_err().detail.clone(),
     ] {
         assert!(advice.contains("/indexes/byEmail3 "), "{advice}");
     }
@@ -443,10 +440,15 @@ fn no_index_is_advised_for_the_order_of_an_array() {
 #[test]
 fn a_count_reads_listed_ids_by_key_and_never_scans() {
     let (map, collection) = (varied(), wire::CollectionInfo::default());
-    for (filter, is_served) in
-        [(r#"id = "h""#, true), (r#"id IN ("h", 1) AND x != 2"#, true), (r#"id > "h""#, false), ("", false)]
-    {
-        assert_eq!(UrlPlan::counting_by_key(&map, &collection, filter).is_some(), is_served, "{filter}");
+    for (filter, by_key) in [
+        (r#"id = "h""#, Some(true)),
+        (r#"id IN ("h", 1) AND x != 2"#, Some(true)),
+        (r#"id IN ("h", 1) AND name = "a""#, Some(true)),
+        (r#"name = "a" AND x != 2"#, Some(false)),
+        (r#"id > "h""#, None),
+    ] {
+        let planned = UrlQuery { filter, ..Default::default() }.plan_count(&map, &collection);
+        assert_eq!(planned.ok().map(|selection| selection.ids.is_some()), by_key, "{filter}");
     }
 }
 

@@ -5,11 +5,10 @@ use serde_json::json;
 
 use crate::query::Expression;
 use crate::query::expression::Test;
-use crate::query::filter::{Criteria, Operator};
+use crate::query::filter::Operator;
 use crate::query::path::parsable;
 use crate::query::value::Value;
 use crate::time::Time;
-use crate::wire::{FieldKind, IndexInfo};
 
 const TIME_BYTES_MAX: usize = 64;
 /// A date and the mark before its time of day.
@@ -44,21 +43,6 @@ pub(super) fn of(written: &Expression, timed: &Expression) -> Vec<TextTime> {
         Some(TextTime { path, text: text.to_string(), is_bound, is_lookup, is_timed })
     };
     written.signed_tests().into_iter().filter_map(time).collect()
-}
-
-/// Those of a single range of `index`.
-pub(super) fn of_range(criteria: &Criteria<'_>, index: &IndexInfo) -> Vec<TextTime> {
-    let times = criteria.comparisons.iter().filter_map(|comparison| {
-        let Value::Text(text) = comparison.operand.as_kind(FieldKind::String)? else { return None };
-        looks_like_time(&text).then(|| TextTime {
-            path: comparison.field.to_string(),
-            text: text.to_string(),
-            is_bound: comparison.operator != Operator::Equal,
-            is_lookup: comparison.operator == Operator::Equal,
-            is_timed: index.has_field(&comparison.field, FieldKind::Timestamp),
-        })
-    });
-    times.collect()
 }
 
 /// Also `20240105`, and `01/05/2024`, whose order of day and month is unknown.

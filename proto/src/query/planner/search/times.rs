@@ -1,6 +1,6 @@
 //! Compares a string as a time where the filter or an index says that its field is one.
 //!
-//! It writes `TIMESTAMP` into the filter's text, so nodes of every release that knows times read it alike.
+//! It writes `TIMESTAMP` into the filter's text, which is all that the nodes test.
 //!
 //! A string that is not a time still compares as text. A write's `if`, a partial index's `where` and a rule are never
 //! rewritten, so they need `TIMESTAMP`.
@@ -52,9 +52,6 @@ impl Search {
     fn with_filter(&self, text: String) -> Result<Self, Invalid> {
         let mut search = Self { filter: Some(Expression::parse(&text)?), ..self.clone() };
         search.request.filter = Some(text);
-        for (path, test) in &self.parameters {
-            search.filter = Some(Expression::and(search.filter.take(), path, test.clone()));
-        }
         Ok(search)
     }
 }

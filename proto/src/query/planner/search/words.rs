@@ -30,7 +30,7 @@ impl Search {
         by_key: Option<KeyOrder>,
         continued: Option<u32>,
     ) -> Option<Selection> {
-        let fit = scope.by_words(terms, continued).filter(|_| !self.exact && !self.reads_by_key())?;
+        let fit = scope.by_words(terms, continued).filter(|_| !self.reads_by_key())?;
         let is_lookup = scope.ids(terms).is_some() || other.is_some_and(|fit| fit.claim().is_some());
         let is_sorted = !self.order.is_empty() || continued == Some(SORTED);
         // Only a shortcut narrows a scan of the collection, to the partitions that the filter names.

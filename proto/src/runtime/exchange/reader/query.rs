@@ -4,7 +4,6 @@ use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
 use crate::exchange::memory;
 use crate::http_api::Size;
 use crate::limits::PAGE_BYTES_MAX;
-use crate::query::plan::Plan;
 use crate::{NodeId, ShardId, wire};
 
 /// One page of a query.
@@ -15,31 +14,9 @@ pub struct Found {
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// A page of one range of an index.
-    ///
-    /// # Errors
-    /// The first error of a shard.
-    pub async fn query(&mut self, plan: Plan, page_size: u32) -> Result<Found, ForwardError> {
-        if plan.is_empty() {
-            return Ok(Found::default());
-        }
-        self.page_of_range(&plan, page_size).await
-    }
-
-    /// Counts the matches of `plan`, or without one all documents of the collection.
-    ///
-    /// # Errors
-    /// The first error of a shard.
-    pub async fn count(&mut self, collection: u32, plan: Option<&Plan>) -> Result<u64, ForwardError> {
-        let range = match plan {
-            Some(plan) if plan.is_empty() => return Ok(0),
-            Some(plan) if plan.claim.is_some() => {
-                return Ok(self.page_of_range(plan, 1).await?.documents.len() as u64);
-            }
-            Some(plan) => scan_of(plan),
-            None => wire::IndexScan { collection, ..Default::default() },
-        };
-        self.sum(self.shards(plan.and_then(|plan| plan.partition.as_deref()))?, range).await
+    /// Counts all documents of a collection.
+    pub(super) async fn count_all(&mut self, collection: u32) -> Result<u64, ForwardError> {
+        self.sum(self.shards(None)?, wire::IndexScan { collection, ..Default::default() }).await
     }
 
     /// The size of a collection, or of one of its partitions.
@@ -145,15 +122,4 @@ pub(super) fn no_groups() -> ForwardError {
 
 fn size_scan(collection: u32, partition: Option<&str>) -> wire::IndexScan {
     wire::IndexScan { collection, size: true, partition: partition.map(str::to_owned), ..Default::default() }
-}
-
-pub(super) fn scan_of(plan: &Plan) -> wire::IndexScan {
-    wire::IndexScan {
-        collection: plan.index.collection,
-        index: plan.index.id,
-        start: plan.start.clone().into(),
-        end: plan.end.clone().into(),
-        reverse: plan.reverse,
-        ..Default::default()
-    }
 }

@@ -12,8 +12,7 @@ use tokio::time::Instant;
 
 use super::{Answer, ForwardError, Forwarder, ReadContext, Reader, Why, failure};
 use crate::exchange::forward::nothing_applied;
-use crate::query::plan::after;
-use crate::query::row::partition_prefix;
+use crate::query::row::{after, partition_prefix};
 use crate::{ClusterMap, CollectionId, NodeId, ShardId, wire};
 
 /// The most keys in one read, so that even the largest documents fit into one message.
@@ -190,11 +189,9 @@ fn stays_within(map: &ClusterMap, scan: &wire::IndexScan, ids: &[&str]) -> bool 
     if let Some(select) = &scan.select {
         let is_own = |value: &bytes::Bytes| prefixes.iter().any(|prefix| value.starts_with(prefix));
         select.choices.first().is_some_and(|first| first.values.iter().all(is_own))
-    } else if scan.index == 0 {
-        // It counts the whole collection.
+    } else if scan.index == 0 || scan.ranges.is_empty() {
+        // It counts the whole collection or index.
         false
-    } else if scan.ranges.is_empty() {
-        is_inside(&scan.start, &scan.end)
     } else {
         scan.ranges.iter().all(|range| is_inside(&range.start, &range.end))
     }

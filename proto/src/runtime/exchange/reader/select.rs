@@ -14,14 +14,13 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::pace::Pace;
-use super::query::{no_groups, scan_of};
+use super::query::no_groups;
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
 use crate::error::{Problem, ProblemType};
 use crate::http_api::{CountReply, QueryPlan};
 use crate::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use crate::query::Invalid;
-use crate::query::plan::Plan;
-use crate::query::search::{Selection, UrlPlan};
+use crate::query::search::Selection;
 use crate::{NodeId, ShardId, wire};
 
 /// One round may take this part of the bound on a query's work.
@@ -29,7 +28,7 @@ const ROUNDS: u32 = 8;
 /// The most shards in one request. Their applies wait while the node merges them.
 const SHARDS_MERGED_MAX: usize = 32;
 
-/// One page of a `:query`.
+/// One page of a query.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Selected {
@@ -57,8 +56,6 @@ impl Work {
 /// A selection in progress.
 struct Run<'a> {
     selection: &'a Selection,
-    /// Set for a single range. Its pages never end early.
-    range: Option<&'a Plan>,
     asked: BTreeSet<ShardId>,
     rows_read: u64,
     /// The work of the current step.
@@ -77,7 +74,6 @@ impl<'a> Run<'a> {
     fn new(selection: &'a Selection) -> Self {
         Self {
             selection,
-            range: None,
             asked: BTreeSet::new(),
             rows_read: 0,
             work: Work::default(),
@@ -90,14 +86,7 @@ impl<'a> Run<'a> {
 
     /// The request for `group`, in a round that asks this many shards.
     fn request(&self, group: &Group, asked: usize, wanted: Wanted) -> wire::IndexScan {
-        let mut scan = match (self.range, &group.through) {
-            (Some(plan), Some(through)) => {
-                let mut rest = plan.clone();
-                rest.skip_past(through);
-                scan_of(&rest)
-            }
-            _ => self.selection.scan.clone(),
-        };
+        let mut scan = self.selection.scan.clone();
         scan.others.clone_from(&group.others);
         scan.global = !self.homes.is_empty() && scan.index != 0;
         let ranks_only = match wanted {
@@ -111,27 +100,22 @@ impl<'a> Run<'a> {
                 ranks_only
             }
         };
-        if self.range.is_none() {
-            scan.select = Some(Box::new(wire::Select {
-                after: group.through.clone(),
-                ranks_only,
-                rows_max: part(QUERY_ROWS_MAX / ROUNDS, group.size(), asked),
-                bytes_max: part(QUERY_BYTES_MAX / ROUNDS, group.size(), asked),
-                ..self.selection.select.clone()
-            }));
+        let mut select = Box::new(wire::Select {
+            after: group.through.clone(),
+            ranks_only,
+            rows_max: part(QUERY_ROWS_MAX / ROUNDS, group.size(), asked),
+            bytes_max: part(QUERY_BYTES_MAX / ROUNDS, group.size(), asked),
+            ..self.selection.select.clone()
+        });
+        if scan.global {
+            // The reader tests the documents.
+            select.filter.clear();
         }
-        if !self.homes.is_empty()
-            && let Some(select) = &mut scan.select
-        {
-            if scan.global {
-                // The reader tests the documents.
-                select.filter.clear();
-            }
-            if let Some(first) = select.choices.first_mut() {
-                let here = self.homes.iter().filter(|&&(shard, _)| group.contains(shard));
-                first.values = here.map(|(_, value)| value.clone()).collect();
-            }
+        if let Some(first) = select.choices.first_mut().filter(|_| !self.homes.is_empty()) {
+            let here = self.homes.iter().filter(|&&(shard, _)| group.contains(shard));
+            first.values = here.map(|(_, value)| value.clone()).collect();
         }
+        scan.select = Some(select);
         scan
     }
 
@@ -198,94 +182,32 @@ struct Merged {
 }
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// A page of a query that was given as URL parameters.
+    /// Counts the matches of `selection`, or refuses a mistake in it. Without one, it counts all documents of the
+    /// collection. Only the deadline bounds the count.
     ///
     /// # Errors
     /// The first error of a shard.
-    pub async fn page(&mut self, plan: UrlPlan, page_size: u32) -> Result<Found, ForwardError> {
-        Ok(self.list(plan, page_size, false).await?.map_err(|problem| invalid(&problem))?.found)
-    }
-
-    /// Like [`Self::page`], but with the warnings of a first page, or the problem if a query is past a bound.
-    ///
-    /// # Errors
-    /// Those of [`Self::select`].
-    #[doc(hidden)]
-    pub async fn list(
-        &mut self,
-        mut plan: UrlPlan,
-        page_size: u32,
-        is_first: bool,
-    ) -> Result<Result<Selected, Problem>, ForwardError> {
-        let found = match &mut plan {
-            UrlPlan::Range(plan) if plan.is_empty() => Found::default(),
-            UrlPlan::Range(plan) => self.page_of_range(plan, page_size).await?,
-            UrlPlan::Selection(selection) => {
-                if let Some(problem) = self.refuse_own_ids(selection).await? {
-                    return Ok(Err(problem));
-                }
-                selection.page_size = page_size;
-                self.page_of_selection(selection).await?
-            }
-            UrlPlan::Query(selection) => {
-                selection.page_size = page_size;
-                if let Some(fallback) = &mut selection.sorted_instead {
-                    fallback.page_size = page_size;
-                }
-                return Box::pin(self.select(selection)).await;
-            }
-        };
-        let has_matches = !found.documents.is_empty();
-        let reviewed = if is_first { self.review_url(&plan, has_matches).await? } else { Ok(Vec::new()) };
-        Ok(reviewed.map(|warnings| Selected { found, warnings, ..Selected::default() }))
-    }
-
-    /// A page of a [`UrlPlan::Selection`].
-    async fn page_of_selection(&mut self, selection: &mut Selection) -> Result<Found, ForwardError> {
-        if let Some(sort) = &selection.sort {
-            let sorted = Box::pin(self.sorted(selection, sort)).await?;
-            return Ok(sorted.map_err(|problem| invalid(&problem))?.found);
-        }
-        let mut run = Run::new(selection);
-        let found = self.page_after(&mut run, selection.after.clone()).await?;
-        let checks = run.checks;
-        if selection.is_partition_inferred {
-            // No index vouches for the filter's fields, so the warnings need what the documents have shown.
-            selection.select.checks = checks;
-        }
-        Ok(found)
-    }
-
-    /// Counts the matches of a query that was given as URL parameters, or refuses a mistake in it. Only the deadline
-    /// bounds the count.
-    ///
-    /// # Errors
-    /// Those of [`Self::count`].
-    pub async fn count_matches(
+    pub async fn count(
         &mut self,
         collection: u32,
-        plan: Option<&UrlPlan>,
+        selection: Option<&Selection>,
     ) -> Result<Result<CountReply, Problem>, ForwardError> {
-        let count = match plan {
-            None => self.count(collection, None).await,
-            Some(UrlPlan::Range(plan)) => self.count(collection, Some(&**plan)).await,
-            Some(UrlPlan::Selection(selection) | UrlPlan::Query(selection)) => {
-                if let Some(problem) = self.refuse_own_ids(selection).await? {
-                    return Ok(Err(problem));
-                }
-                let Some(ranges) = selection.ranges() else {
-                    let (count, checks) = Box::pin(self.count_documents(selection)).await?;
-                    let reviewed = self.review(selection, &checks, count > 0).await?;
-                    return Ok(reviewed.map(|warnings| CountReply { count, warnings }));
-                };
+        let Some(selection) = selection else {
+            return Ok(Ok(CountReply { count: self.count_all(collection).await?, warnings: Vec::new() }));
+        };
+        if let Some(problem) = self.refuse_own_ids(selection).await? {
+            return Ok(Err(problem));
+        }
+        let (count, checks) = match selection.ranges() {
+            Some(ranges) => {
                 let scan =
                     wire::IndexScan { collection, index: selection.scan.index, ranges, ..Default::default() };
-                self.sum(self.shards(selection.partition.as_deref())?, scan).await
+                let shards = self.shards(selection.partition.as_deref())?;
+                (self.sum(shards, scan).await?, selection.select.checks.clone())
             }
+            None => Box::pin(self.count_documents(selection)).await?,
         };
-        let count = count?;
-        let reviewed =
-            if let Some(plan) = plan { self.review_url(plan, count > 0).await? } else { Ok(Vec::new()) };
+        let reviewed = self.review(selection, &checks, count > 0).await?;
         Ok(reviewed.map(|warnings| CountReply { count, warnings }))
     }
 
@@ -314,7 +236,7 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok((count, walk.checks))
     }
 
-    /// A page of a `:query`, or the problem if its sort, `skip` or `totalSize` is past the bound.
+    /// A page of a query, or the problem if its sort, `skip` or `totalSize` is past the bound.
     ///
     /// # Errors
     /// The first error of a shard.
@@ -386,13 +308,6 @@ impl<C: ReadContext> Reader<'_, C> {
             ..selection.explain()
         };
         Ok(selected.checked_for_keys(selection))
-    }
-
-    pub(super) async fn page_of_range(&mut self, plan: &Plan, page_size: u32) -> Result<Found, ForwardError> {
-        let selection = Selection::of_range(plan, scan_of(plan));
-        let mut run = Run { range: Some(plan), ..Run::new(&selection) };
-        let merged = self.merge(&mut run, None, page_size.max(1), false).await?;
-        Ok(Found { documents: merged.documents, next_page_token: merged.after.map(|rank| plan.token(&rank)) })
     }
 
     async fn page_after(&mut self, run: &mut Run<'_>, after: Option<Bytes>) -> Result<Found, ForwardError> {
@@ -467,7 +382,7 @@ impl<C: ReadContext> Reader<'_, C> {
                     return Ok(merged);
                 }
             }
-            if run.range.is_none() && (run.work.is_spent() || (!ranks_only && Instant::now() > half_time)) {
+            if run.work.is_spent() || (!ranks_only && Instant::now() > half_time) {
                 merged.after = frontier;
                 break;
             }
@@ -483,7 +398,7 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         if selection.scans() && selection.select.filter.is_empty() {
             run.asked.extend(self.shards(None)?);
-            return self.count(selection.scan.collection, None).await.map(Some);
+            return self.count_all(selection.scan.collection).await.map(Some);
         }
         let (mut pending, mut total) = (self.pending(run, None)?, 0);
         run.work = Work::default();
@@ -515,10 +430,6 @@ impl<C: ReadContext> Reader<'_, C> {
             let answered = self.scatter_to(&scans, &nodes, run.is_strict).await?;
             for (group, (shard, mut reply)) in std::mem::take(&mut groups).into_iter().zip(answered) {
                 let last = reply.items.last().map(|item| item.position.clone());
-                if reply.more {
-                    let empty = || failure(shard, Why::Internal, "the node reported more rows but sent none");
-                    reply.resume = Some(last.clone().ok_or_else(empty)?);
-                }
                 for other in
                     std::iter::once(shard).chain(group.others.iter().map(|other| ShardId(other.shard)))
                 {
@@ -585,11 +496,6 @@ impl<C: ReadContext> Reader<'_, C> {
         });
         pending.collect()
     }
-}
-
-/// Reports `problem` from a read that can fail only with a [`ForwardError`].
-fn invalid(problem: &Problem) -> ForwardError {
-    failure(ShardId(0), Why::Invalid, &problem.detail)
 }
 
 /// The part of `total` that falls to `some` of `all` shards, rounded up.

@@ -1,6 +1,6 @@
 use crate::error::{Problem, ProblemType};
 use crate::http_api::{IndexDefinition, IndexField, QueryRequest};
-use crate::query::search::{Search, Selection, UrlPlan};
+use crate::query::search::{Search, Selection, UrlQuery};
 use crate::query::{conflict, definition};
 use crate::wire::IndexState;
 use crate::{ClusterMap, wire};
@@ -48,7 +48,7 @@ fn a_word_index_serves_only_the_searches_that_it_covers() {
         assert_eq!(selection.select.ignore_case == ["subject"], filter.contains("subject"), "{filter}");
     }
     let by_body = IndexDefinition::new([IndexField::string("body")]);
-    assert_eq!(plan(&map, r#"body = "x""#, "").unwrap_err().suggested_index, Some(Box::new(by_body)));
+    assert_eq!(plan(&map, r#"body = "x""#, "").unwrap_err().suggested_index, Some(by_body));
 }
 
 #[test]
@@ -83,10 +83,10 @@ fn a_search_without_its_index_names_it() {
 #[test]
 fn a_url_takes_a_search_that_an_index_serves() {
     let url = |map: &ClusterMap, filter: &str, order_by: &str| {
-        UrlPlan::new(map, &wire::CollectionInfo::default(), None, (filter, order_by, &[]))
+        UrlQuery { filter, order_by, ..Default::default() }.plan(map, &wire::CollectionInfo::default(), None)
     };
     let (ready, none) = (map(vec![text()], IndexState::Ready), map(Vec::new(), IndexState::Ready));
-    let UrlPlan::Query(selection) = url(&ready, SEARCH, "").unwrap() else { panic!("a range") };
+    let selection = url(&ready, SEARCH, "").unwrap();
     // Counting the rows of its ranges would count words.
     assert!(selection.index.as_ref().unwrap().has_words() && selection.ranges().is_none());
     let building = url(&map(vec![text()], IndexState::Building), SEARCH, "").unwrap_err();

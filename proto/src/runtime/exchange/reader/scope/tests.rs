@@ -3,9 +3,8 @@
 use serde_json::json;
 
 use super::*;
-use crate::exchange::reader::query::scan_of;
 use crate::http_api::{IndexDefinition, IndexField};
-use crate::query::search::{Search, UrlPlan};
+use crate::query::search::Search;
 
 fn notes() -> wire::CollectionInfo {
     wire::CollectionInfo { id: 1, name: "notes".to_owned(), sort_key: true, ..Default::default() }
@@ -36,10 +35,6 @@ fn scans(map: &ClusterMap, partition: Option<&str>) -> Vec<wire::IndexScan> {
         }
         scans.push(wire::IndexScan { select: Some(Box::new(selection.select)), ..selection.scan });
     }
-    let Ok(UrlPlan::Range(plan)) = UrlPlan::new(map, &notes(), partition, ("n > 1", "", &[])) else {
-        panic!("no range was planned");
-    };
-    scans.push(scan_of(&plan));
     scans.push(wire::IndexScan { size: true, partition: partition.map(str::to_owned), ..Default::default() });
     scans
 }
@@ -60,16 +55,17 @@ fn only_the_scans_of_a_readable_partition_pass() {
 #[test]
 fn a_scan_that_only_starts_in_the_partition_does_not_pass() {
     let (map, prefix) = (map(), partition_prefix("ann"));
-    let inside = wire::IndexScan {
+    let until = |end: Vec<u8>| wire::IndexScan {
         index: 3,
-        start: prefix.clone().into(),
-        end: after(&prefix).into(),
+        ranges: vec![wire::PositionRange { start: prefix.clone().into(), end: end.into() }],
         ..Default::default()
     };
+    let inside = until(after(&prefix));
     assert!(stays_within(&map, &inside, &["ann"]));
     for scan in [
-        wire::IndexScan { end: Vec::new().into(), ..inside.clone() },
-        wire::IndexScan { end: after(&after(&prefix)).into(), ..inside.clone() },
+        until(Vec::new()),
+        until(after(&after(&prefix))),
+        wire::IndexScan { ranges: Vec::new(), ..inside.clone() },
         wire::IndexScan { select: Some(Box::default()), ..inside.clone() },
         wire::IndexScan { index: 0, count: true, ..inside.clone() },
         wire::IndexScan { index: 2, ..inside.clone() },

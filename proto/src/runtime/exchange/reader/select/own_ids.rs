@@ -8,9 +8,9 @@ use serde_json::json;
 use super::super::{ForwardError, ReadContext, Reader};
 use super::Run;
 use crate::error::{Problem, ProblemType};
-use crate::query::row::{Source, partition_prefix};
+use crate::query::Invalid;
+use crate::query::row::{self, Source, partition_prefix};
 use crate::query::search::Selection;
-use crate::query::{Invalid, plan};
 use crate::{CollectionId, wire};
 
 impl<C: ReadContext> Reader<'_, C> {
@@ -63,7 +63,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let mut page = self.merge(&mut Run::new(&scan), after, 1, false).await?;
             match page.documents.pop() {
                 Some(item) if ids.contains(&&item.id) => {
-                    after = Some(plan::after(&partition_prefix(&item.id)).into())
+                    after = Some(row::after(&partition_prefix(&item.id)).into())
                 }
                 Some(item) => return Ok(Some(Source::from(&item).label())),
                 None => return Ok(page.after.and(known)),

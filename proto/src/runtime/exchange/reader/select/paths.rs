@@ -7,7 +7,6 @@
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::super::query::scan_of;
 use super::super::{ForwardError, Found, ReadContext, Reader};
 use super::{Run, Selected};
 use crate::CollectionId;
@@ -15,7 +14,7 @@ use crate::error::{Problem, ProblemType};
 use crate::http_api::QueryRequest;
 use crate::query::Invalid;
 use crate::query::expression::IdBound;
-use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, UrlPlan, refuse_mistake};
+use crate::query::search::{Doubt, Join, KeyDoubt, Search, Selection, refuse_mistake};
 use crate::wire::{Document, PathCheck, PathUse};
 
 /// Each doubt or time may cost two scans. A guarded write tries them all, as far as its filter's size and its deadline allow.
@@ -156,35 +155,6 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut warnings: Vec<_> = mistakes.map(|invalid| invalid.detail).collect();
         warnings.dedup();
         Ok(Ok(warnings))
-    }
-
-    /// Like [`Self::review`], for a query that was given as URL parameters.
-    pub(in crate::runtime::exchange::reader) async fn review_url(
-        &mut self,
-        plan: &UrlPlan,
-        has_matches: bool,
-    ) -> Result<Result<Vec<String>, Problem>, ForwardError> {
-        let reviewed = match plan {
-            UrlPlan::Range(plan) if plan.text_times.is_empty() => Ok(Ok(Vec::new())),
-            UrlPlan::Range(plan) => {
-                let mut selection = Box::new(Selection::of_range(plan, scan_of(plan)));
-                selection.text_times.clone_from(&plan.text_times);
-                let paths = plan.text_times.iter().map(|time| time.path.as_str());
-                let checks: Vec<_> =
-                    paths.filter_map(|path| PathCheck::of(path, "filter", PathUse::OneValue)).collect();
-                Box::pin(self.review(&selection, &checks, has_matches)).await
-            }
-            UrlPlan::Selection(selection) | UrlPlan::Query(selection) => {
-                Box::pin(self.review(selection, &selection.select.checks, has_matches)).await
-            }
-        };
-        let mut reviewed = reviewed?;
-        if let (Ok(warnings), UrlPlan::Selection(selection) | UrlPlan::Query(selection)) =
-            (&mut reviewed, plan)
-        {
-            warnings.extend(Box::pin(self.doubt_order(selection, &[])).await);
-        }
-        Ok(reviewed)
     }
 
     /// Warns if a page's order by key may disagree with the bounds of a filter.

@@ -60,7 +60,7 @@ impl<C: ReadContext> Reader<'_, C> {
         // The rest of the filter could hide the current owner.
         let mut selection = run.selection.clone();
         selection.select.filter.clear();
-        let (mut search, mut unfinished) = (Run { range: run.range, ..Run::new(&selection) }, Vec::new());
+        let (mut search, mut unfinished) = (Run::new(&selection), Vec::new());
         let wanted = Wanted::Matches { matches: 1, sharing: 1, ranks_only: true };
         let replies = self.round(&mut search, due, wanted, &mut unfinished).await?;
         run.asked.append(&mut search.asked);
