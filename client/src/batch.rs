@@ -55,7 +55,7 @@ impl<T> BatchGet<T> {
     /// Those of a read. A missing document is `Ok(None)`.
     pub async fn records(self) -> Result<Vec<Result<Option<Record>>>> {
         let Self { core, call, collection, keys, .. } = self;
-        let items = router(&core, &call)?.get_records(&call, &collection, keys).await?;
+        let items = router(&core, &call)?.get_records(&call, &collection, keys).await?.items;
         let results = items.into_iter().map(|item| match item.record {
             Some(record) => Ok(Some(record)),
             None => match failed(&call, item.status, None, item.problem) {

@@ -135,24 +135,12 @@ fn description() -> serde_json::Value {
 )]
 struct Description;
 
-/// Adds members to schemas whose Rust types are public and exhaustive, and so cannot gain them.
+/// Adds the members of `ClusterDetails` and `CollectionPatch` to the schemas that the routes name.
 struct AddedMembers;
 
 impl Modify for AddedMembers {
     fn modify(&self, api: &mut utoipa::openapi::OpenApi) {
         let schemas = &mut api.components.get_or_insert_default().schemas;
-        if let Some(RefOr::T(Schema::OneOf(write))) = schemas.get_mut("BatchWrite") {
-            let restore = ObjectBuilder::new().property("restore", Ref::from_schema_name("BatchRestore"));
-            write.items.push(restore.required("restore").into());
-            write.items.push(
-                ObjectBuilder::new()
-                    .property("add", Ref::from_schema_name("BatchAdd"))
-                    .required("add")
-                    .into(),
-            );
-            let update = ObjectBuilder::new().property("update", Ref::from_schema_name("BatchUpdate"));
-            write.items.push(update.required("update").into());
-        }
         if let Some(RefOr::T(Schema::Object(status))) = schemas.get_mut("ClusterStatus") {
             let conditions = utoipa::openapi::ArrayBuilder::new().items(Ref::from_schema_name("Condition"));
             status.properties.insert("conditions".to_owned(), conditions.into());
@@ -184,16 +172,6 @@ impl Modify for AddedMembers {
             options
                 .properties
                 .extend(patch.properties.into_iter().filter(|(name, _)| kept.contains(&name.as_str())));
-        }
-        if let (Some(RefOr::T(Schema::Object(op))), RefOr::T(Schema::Object(full))) =
-            (schemas.get_mut("TransactOp"), http_api::TransactionOp::schema())
-        {
-            op.description = full.description;
-            op.properties.extend(full.properties.into_iter().filter(|(name, _)| name != "id"));
-        }
-        if let Some(RefOr::T(Schema::Object(item))) = schemas.get_mut("BatchItem") {
-            item.properties.insert("record".to_owned(), Ref::from_schema_name("Record").into());
-            item.properties.insert("expanded".to_owned(), Ref::from_schema_name("Expanded").into());
         }
     }
 }

@@ -113,10 +113,8 @@ mod tests {
                     id: "acme".to_owned(),
                     sort: Some(sort.to_owned()),
                     status,
-                    etag: None,
-                    document: None,
-                    expanded: None,
                     problem,
+                    ..Default::default()
                 }
             };
             let replies: Vec<_> = writes.iter().map(reply).collect();

@@ -4,7 +4,6 @@
 pub(crate) mod cache;
 #[cfg(feature = "direct")]
 pub(crate) mod direct;
-mod items;
 pub(crate) mod rest;
 
 use std::sync::Arc;
@@ -15,10 +14,9 @@ use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp, UpdateR
 use borough_proto::limits;
 use bytes::Bytes;
 
-pub(crate) use borough_proto::write::batch::BatchOp;
+pub(crate) use borough_proto::http_api::{BatchItem, BatchOp, BatchReply};
 
 use self::cache::{Cache, Found, Lookup, Miss, Moment, Scope, Writing};
-pub(crate) use self::items::{BatchItem, BatchReply};
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Result};
 use crate::session::SessionState;

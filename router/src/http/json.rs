@@ -5,10 +5,9 @@ use std::fmt;
 use borough_proto::document::encoding_error;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::memory::Limit;
+use borough_proto::http_api::BatchKey;
 pub use borough_proto::http_api::Object;
-use borough_proto::http_api::{BatchKey, TransactionOp};
 use borough_proto::place::{join, place};
-use borough_proto::write::batch::BatchOp;
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, DeserializeSeed as _, Deserializer, Error, MapAccess, Visitor};
 use serde_path_to_error::{Path, Track};
@@ -124,23 +123,12 @@ impl<'de> Visitor<'de> for KeyVisitor {
     }
 }
 
-/// Body of `:batchWrite`.
-#[derive(Debug, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct BatchWriteBody {
-    pub writes: Vec<BatchOp>,
-}
-
-/// Body of `:transact`.
-#[derive(Debug, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct TransactBody {
-    pub ops: Vec<Object<TransactionOp>>,
-}
-
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::{AddRequest, CollectionOptions, IndexDefinition, QueryRequest};
+    use borough_proto::http_api::{
+        AddRequest, BatchOp, BatchWriteRequest, CollectionOptions, IndexDefinition, QueryRequest,
+        TransactRequest,
+    };
 
     use super::*;
 
@@ -164,16 +152,16 @@ mod tests {
         for body in
             [r#"[[{"delete":{"id":"a"}}]]"#, r#"{"writes":[{"delete":["a"]}]}"#, r#"{"writes":[["a"]]}"#]
         {
-            assert_eq!(status::<BatchWriteBody>(body), Some(400), "{body}");
+            assert_eq!(status::<BatchWriteRequest>(body), Some(400), "{body}");
         }
         let put = r#"{"writes":[{"put":{"id":"a","document":{"n":1.50}}}]}"#;
-        let mut put = parse::<BatchWriteBody>(put.as_bytes()).unwrap();
+        let mut put = parse::<BatchWriteRequest>(put.as_bytes()).unwrap();
         let Some(BatchOp::Put(Object(put))) = put.writes.pop() else { panic!("no put") };
         assert_eq!(put.document.get(), "{\"n\":1.50}", "kept as it was sent");
         for body in [r#"[[]]"#, r#"{"ops":[["users"]]}"#, r#"{"ops":{}}"#] {
-            assert_eq!(status::<TransactBody>(body), Some(400), "{body}");
+            assert_eq!(status::<TransactRequest>(body), Some(400), "{body}");
         }
-        assert_eq!(status::<TransactBody>(r#"{"ops":[{"collection":"users","delete":true}]}"#), None);
+        assert_eq!(status::<TransactRequest>(r#"{"ops":[{"collection":"users","delete":true}]}"#), None);
     }
 
     /// The memory that is reserved for a body that can be read.
@@ -194,7 +182,7 @@ mod tests {
         let update = format!(r#"{{"append":{{"set":[{values}]}},"remove":{{{}}}}}"#, fields.join(","));
         let others = [r#"{"collection":"a"}"#; 5000].join(",");
         let body = format!(r#"{{"ops":[{{"collection":"a","update":{update}}},{others}]}}"#);
-        let ops = parse::<TransactBody>(body.as_bytes()).unwrap().ops;
+        let ops = parse::<TransactRequest>(body.as_bytes()).unwrap().ops;
         let update = ops[0].0.update.as_ref().unwrap();
         assert_eq!((ops.len(), update.append["set"].len(), update.remove.len()), (1001, 1001, 17));
     }
@@ -229,10 +217,10 @@ mod tests {
         let transaction = |op: &str| format!(r#"{{"ops":[{}]}}"#, [op; 20].join(","));
         let updates =
             transaction(&format!(r#"{{"collection":"a","update":{{"append":{{"a":[{values}]}}}}}}"#));
-        assert!(reserved::<TransactBody>(&updates) >= 20 * 1000 * 64);
-        assert!(super::parse::<TransactBody>(updates.as_bytes(), &|_| Err(Limit::Memory)).is_err());
+        assert!(reserved::<TransactRequest>(&updates) >= 20 * 1000 * 64);
+        assert!(super::parse::<TransactRequest>(updates.as_bytes(), &|_| Err(Limit::Memory)).is_err());
         let puts = transaction(&format!(r#"{{"collection":"a","put":{{"a":[{values}]}}}}"#));
-        assert_eq!(reserved::<TransactBody>(&puts), 0);
+        assert_eq!(reserved::<TransactRequest>(&puts), 0);
         assert_eq!(reserved::<BatchGetBody>(&serde_json::json!({"ids": vec!["a"; 100]}).to_string()), 0);
         let deep = serde_json::json!({"fields": vec![["a"; 64].join("."); 64]}).to_string();
         assert!(reserved::<QueryRequest>(&deep) >= 64 * 64 * 64);
@@ -276,10 +264,10 @@ mod tests {
             (r#"{"writes":[{"upsert":{}}]}"#, "writes[0]"),
             (r#"{"writes":[{"put":{"id":"a","document":{}},"delete":{}}]}"#, "writes[0]"),
         ] {
-            assert_eq!(place::<BatchWriteBody>(body).as_deref(), Some(expected), "{body}");
+            assert_eq!(place::<BatchWriteRequest>(body).as_deref(), Some(expected), "{body}");
         }
         assert_eq!(
-            place::<TransactBody>(r#"{"ops":[{"delete":true}]}"#).as_deref(),
+            place::<TransactRequest>(r#"{"ops":[{"delete":true}]}"#).as_deref(),
             Some("ops[0].collection")
         );
         assert_eq!(place::<CollectionOptions>(r#"{"sortKey":1}"#).as_deref(), Some("sortKey"));

@@ -177,7 +177,7 @@ impl Direct {
             let replies = answer.map(|answer| answer.body.units).map_err(|error| of_error(&error));
             batch.fill(&way.forwarder.watch().map(), positions, replies);
         }
-        Ok(BatchReply { items: batch.items.into_iter().map(BatchItem::from).collect() })
+        Ok(BatchReply { items: batch.items.into_iter().map(ops::batch_item).collect() })
     }
 }
 
@@ -189,7 +189,7 @@ fn document_key(collection: u32, key: BatchKey) -> wire::DocumentKey {
 }
 
 pub(super) fn blank(id: String, sort: Option<String>) -> BatchItem {
-    BatchItem { id, sort, status: 0, etag: None, document: None, expanded: None, problem: None }
+    BatchItem { id, sort, ..Default::default() }
 }
 
 pub(super) fn found(item: &mut BatchItem, document: wire::Document, way: &Way<'_>) -> Result<()> {

@@ -112,7 +112,7 @@ impl Way<'_> {
         let reply = self.scan(self.shard(id)?, scan).await?.body;
         let next = reply.items.last().filter(|_| reply.more).map(|last| last_seen(last).encode());
         let items = reply.items.into_iter().map(|item| self.item(item, query)).collect::<Result<_>>()?;
-        Ok(Page { items, next_page_token: next })
+        Ok(Page { items, next_page_token: next, warnings: Vec::new() })
     }
 
     /// Shard after shard until the page is full: most pages need one.
@@ -153,9 +153,11 @@ impl Way<'_> {
                 bytes += item.body.len();
                 items.push(self.item(item, query)?);
             }
-            let Some(next) = next else { return Ok(Page { items, next_page_token: None }) };
+            let Some(next) = next else {
+                return Ok(Page { items, next_page_token: None, warnings: Vec::new() });
+            };
             if items.len() >= limit as usize || bytes >= limits::PAGE_BYTES_MAX as usize {
-                return Ok(Page { items, next_page_token: Some(next.encode()) });
+                return Ok(Page { items, next_page_token: Some(next.encode()), warnings: Vec::new() });
             }
             cursor = next;
         }

@@ -81,14 +81,13 @@ pub(super) fn written(reply: &wire::OpReply, id: &str, sort: Option<&str>) -> Ra
     }
 }
 
-impl From<Item> for BatchItem {
-    fn from(item: Item) -> Self {
-        let (status, version, problem) = match item.result {
-            Ok((status, version)) => (status, version, None),
-            Err(refused) => (refused.problem.status, refused.version, Some(refused.problem)),
-        };
-        let etag = tag(version).map(|etag| etag.as_str().to_owned());
-        let document = item.document.and_then(|document| serde_json::from_slice(&document).ok());
-        Self { id: item.id, sort: item.sort, status, etag, document, expanded: None, problem }
-    }
+/// A write's result, as a router would report it.
+pub(super) fn batch_item(item: Item) -> BatchItem {
+    let (status, version, problem) = match item.result {
+        Ok((status, version)) => (status, version, None),
+        Err(refused) => (refused.problem.status, refused.version, Some(refused.problem)),
+    };
+    let etag = tag(version).map(|etag| etag.as_str().to_owned());
+    let document = item.document.and_then(|document| serde_json::from_slice(&document).ok());
+    BatchItem { id: item.id, sort: item.sort, status, etag, document, problem, ..Default::default() }
 }

@@ -37,7 +37,7 @@ impl Direct {
         let found = listed.found;
         let items =
             found.documents.into_iter().map(|document| way.item(document, query)).collect::<Result<_>>()?;
-        Ok(Page { items, next_page_token: found.next_page_token })
+        Ok(Page { items, next_page_token: found.next_page_token, warnings: Vec::new() })
     }
 
     pub async fn search(

@@ -41,7 +41,7 @@ impl Direct {
         let replies = way.write_one(unit).await?.ops;
         let items = transaction.conclude(&way.forwarder.watch().map(), &replies);
         let items = items.map_err(|refused| call.refused(refused))?;
-        Ok(BatchReply { items: items.into_iter().map(BatchItem::from).collect() })
+        Ok(BatchReply { items: items.into_iter().map(ops::batch_item).collect() })
     }
 
     pub async fn delete_in_steps(

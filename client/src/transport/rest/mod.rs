@@ -77,16 +77,6 @@ fn body<T: Serialize>(operation: &str, value: &T) -> Result<Bytes> {
     json.map(Bytes::from).map_err(|source| Error::Encode { operation: operation.to_owned(), source })
 }
 
-/// A [`Page`], which cannot gain a field, and its warnings.
-#[derive(serde::Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Listing {
-    items: Vec<Box<serde_json::value::RawValue>>,
-    next_page_token: Option<String>,
-    #[serde(default)]
-    warnings: Vec<String>,
-}
-
 impl Rest {
     pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
         Ok(self.revalidate(call, key, None).await?.map(|found| found.document))
@@ -194,9 +184,9 @@ impl Rest {
             target = format!("{target}?{}", parameters.join("&"));
         }
         let answer = self.exchange(call, &read(call, Method::GET, target)).await?;
-        let Listing { items, next_page_token, warnings } = decoded(call, &answer, Outcome::NotApplied)?;
-        crate::queries::search::log(&warnings);
-        Ok(Page { items, next_page_token })
+        let page: Page = decoded(call, &answer, Outcome::NotApplied)?;
+        crate::queries::search::log(&page.warnings);
+        Ok(page)
     }
 
     pub async fn delete_in_steps(

@@ -1,43 +1,26 @@
 //! Batch requests that carry records. Only routers serve them.
 
-use borough_proto::error::{Outcome, Problem};
-use borough_proto::http_api::{BatchGetRequest, BatchKey, Record};
+use borough_proto::error::Outcome;
+use borough_proto::http_api::{BatchGetRequest, BatchKey};
 use borough_proto::limits::BATCH_ITEMS_MAX;
-use serde::Deserialize;
 
 use super::{Method, Rest, body, decoded, read};
 use crate::error::{Error, Result};
 use crate::transport::{BatchOp, BatchReply, Call, check_collection, check_items, check_reply};
 
-#[derive(Deserialize)]
-pub(crate) struct RecordItem {
-    pub status: u16,
-    pub record: Option<Record>,
-    pub problem: Option<Problem>,
-}
-
 impl Rest {
-    pub async fn get_records(
-        &self,
-        call: &Call,
-        collection: &str,
-        ids: Vec<BatchKey>,
-    ) -> Result<Vec<RecordItem>> {
-        #[derive(Deserialize)]
-        struct Reply {
-            items: Vec<RecordItem>,
-        }
+    pub async fn get_records(&self, call: &Call, collection: &str, ids: Vec<BatchKey>) -> Result<BatchReply> {
         let count = ids.len();
         check_collection(&call.operation, collection)?;
         check_items(call, count, BATCH_ITEMS_MAX)?;
         let body = body(&call.operation, &BatchGetRequest { ids })?;
         let out = read(call, Method::POST, format!("/v1/{collection}:batchGet?full=true")).json(body);
-        let Reply { items } = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
-        if items.len() != count {
-            let source = serde::de::Error::invalid_length(items.len(), &"one item for each key");
-            return Err(Error::decode::<Reply>(&call.operation, Outcome::NotApplied, source));
+        let reply: BatchReply = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
+        if reply.items.len() != count {
+            let source = serde::de::Error::invalid_length(reply.items.len(), &"one item for each key");
+            return Err(Error::decode::<BatchReply>(&call.operation, Outcome::NotApplied, source));
         }
-        Ok(items)
+        Ok(reply)
     }
 
     pub async fn write_records(

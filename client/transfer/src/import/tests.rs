@@ -9,7 +9,8 @@ use axum::routing::{get, post};
 use axum::{Json as Body, Router};
 use borough_proto::error::{Problem, ProblemType};
 use borough_proto::http_api::{
-    BatchItem, BatchReply, BatchWrite, BatchWriteRequest, ClusterStatus, Collection, CollectionOptions, Page,
+    BatchItem, BatchOp, BatchReply, BatchWriteRequest, ClusterStatus, Collection, CollectionOptions, Object,
+    Page,
 };
 
 use super::read::tests::{findings, windows};
@@ -122,7 +123,7 @@ async fn batch_write(State(script): Shared, Body(request): Body<BatchWriteReques
     }
     let mut reply = BatchReply::default();
     for write in request.writes {
-        let BatchWrite::Put(put) = write else { panic!("only puts are expected") };
+        let BatchOp::Put(Object(put)) = write else { panic!("only puts are expected") };
         script.items += 1;
         let kind = if script.hated.as_ref() == Some(&put.id) {
             Some(ProblemType::InvalidMerge)
@@ -140,8 +141,8 @@ async fn batch_write(State(script): Shared, Body(request): Body<BatchWriteReques
             sort: put.sort,
             status: kind.map_or(201, ProblemType::status),
             etag: Some("\"1\"".to_owned()),
-            document: None,
             problem: kind.map(|kind| Problem::new(kind, "as scripted")),
+            ..Default::default()
         });
     }
     Body(reply).into_response()
@@ -152,7 +153,7 @@ async fn list(State(script): Shared) -> Response {
     let script = script.lock().unwrap();
     let first = script.documents.values().next().cloned();
     let items = first.into_iter().map(|json| serde_json::value::RawValue::from_string(json).unwrap());
-    Body(Page { items: items.collect(), next_page_token: None }).into_response()
+    Body(Page { items: items.collect(), next_page_token: None, warnings: Vec::new() }).into_response()
 }
 
 async fn serve(script: Scripted) -> (Arc<Mutex<Scripted>>, String, TaskTracker) {

@@ -291,7 +291,7 @@ async fn grow(cluster: &mut Cluster, operator: &Operator) -> Result<()> {
 /// The remedy that a cluster in this state will print in seven hours.
 async fn remedy_for_operation(cluster: &Cluster) -> Result<String> {
     let later_ms = (UNIX_EPOCH.elapsed()? + Duration::from_secs(7 * 3600)).as_millis().try_into()?;
-    let raised = conditions::of_status(&cluster.status().await?, None, later_ms);
+    let raised = conditions::of_status(&cluster.status().await?, &Default::default(), None, later_ms);
     let is_drain =
         |found: &conditions::Condition| found.is(Kind::OPERATION_STUCK) && found.message.starts_with("drain");
     Ok(raised.into_iter().find(is_drain).context("no drain is stuck")?.remedy)

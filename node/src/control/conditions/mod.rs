@@ -47,8 +47,7 @@ const CONDITIONS_MAX: usize = 200;
 const RULES: &[fn(&Facts<'_>) -> Vec<Condition>] = &[
     |facts| {
         let names = builds::names(facts.catalog, &facts.status.operations);
-        let found =
-            conditions::of_status_with_builds(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms);
+        let found = conditions::of_status(facts.status, &names, facts.map.meta.as_ref(), facts.now_ms);
         revival::name_in(facts, found)
     },
     certificates::conditions,

@@ -15,7 +15,7 @@ mod quorum;
 pub mod text;
 mod token;
 
-pub use cluster::{of_status, of_status_with_builds};
+pub use cluster::of_status;
 #[doc(hidden)]
 pub use impact::Impact;
 pub use node::{of_node, slow_link_flags};

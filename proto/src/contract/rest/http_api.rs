@@ -152,6 +152,7 @@ impl Collection {
 /// `GET /admin/v1/collections`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
 pub struct CollectionList {
     pub items: Vec<Collection>,
 }
@@ -167,6 +168,9 @@ pub struct Page {
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_page_token: Option<String>,
+    /// Likely mistakes in a query.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -192,17 +196,45 @@ pub enum BatchKey {
 #[serde(deny_unknown_fields)]
 pub struct BatchWriteRequest {
     #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 100))]
-    pub writes: Vec<BatchWrite>,
+    pub writes: Vec<BatchOp>,
 }
 
-/// One write of a `:batchWrite`; exactly one of the fields is set.
+/// One write of a `:batchWrite`: an object with one member that says what is done.
 #[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = BatchWrite))]
 #[serde(rename_all = "camelCase")]
-pub enum BatchWrite {
-    Put(BatchPut),
-    Patch(BatchPatch),
-    Delete(BatchDelete),
+pub enum BatchOp {
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchPut))]
+    Put(Object<BatchPut>),
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchPatch))]
+    Patch(Object<BatchPatch>),
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchDelete))]
+    Delete(Object<BatchDelete>),
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchRestore))]
+    Restore(Object<BatchRestore>),
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchAdd))]
+    Add(Object<BatchAdd>),
+    #[cfg_attr(feature = "openapi", schema(value_type = BatchUpdate))]
+    Update(Object<Box<BatchUpdate>>),
+}
+
+impl BatchOp {
+    /// The name of its member, its id and its sort key.
+    pub fn outline(&self) -> (&'static str, &str, Option<&str>) {
+        match self {
+            Self::Put(Object(put)) => ("put", &put.id, put.sort.as_deref()),
+            Self::Patch(Object(patch)) => ("patch", &patch.id, patch.sort.as_deref()),
+            Self::Delete(Object(delete)) => ("delete", &delete.id, delete.sort.as_deref()),
+            Self::Restore(Object(restore)) => ("restore", &restore.record.id, restore.record.sort.as_deref()),
+            Self::Add(Object(add)) => ("add", &add.id, add.sort.as_deref()),
+            Self::Update(Object(update)) => ("update", &update.id, update.sort.as_deref()),
+        }
+    }
+
+    /// Whether it has a condition on fields, and so needs the `read` right.
+    pub fn reads(&self) -> bool {
+        matches!(self, Self::Update(Object(update)) if update.condition.is_some())
+    }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -255,7 +287,7 @@ pub struct BatchReply {
     pub items: Vec<BatchItem>,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct BatchItem {
     pub id: String,
@@ -270,6 +302,13 @@ pub struct BatchItem {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Document, required = false))]
     pub document: Option<Box<RawValue>>,
+    /// Takes the place of `document` with `full=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Record, required = false))]
+    pub record: Option<Record>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::openapi::Expanded, required = false))]
+    pub expanded: Option<Box<RawValue>>,
     /// Set when the item failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = crate::error::ProblemMembers, required = false))]
@@ -280,34 +319,8 @@ pub struct BatchItem {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct TransactRequest {
-    #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 1000))]
-    pub ops: Vec<TransactOp>,
-}
-
-/// One operation of a `:transact`; exactly one of `put`, `patch`, `delete`, `check` is set.
-#[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub struct TransactOp {
-    pub collection: String,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sort: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<crate::openapi::Document>))]
-    pub put: Option<Box<RawValue>>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<crate::openapi::Document>))]
-    pub patch: Option<Box<RawValue>>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub delete: bool,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub check: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub if_match: Option<String>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub if_absent: bool,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ttl: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::openapi::TransactOp>, min_items = 1, max_items = 1000))]
+    pub ops: Vec<Object<TransactionOp>>,
 }
 
 /// The status document (`GET /admin/v1/cluster`).

@@ -64,6 +64,21 @@ impl PartialSchema for Expanded {
 
 impl ToSchema for Expanded {}
 
+/// An operation of a transaction in one partition, whose path has the `id`.
+pub struct TransactOp;
+
+impl PartialSchema for TransactOp {
+    fn schema() -> RefOr<Schema> {
+        let mut schema = crate::http_api::TransactionOp::schema();
+        if let RefOr::T(Schema::Object(op)) = &mut schema {
+            op.properties.retain(|name, _| name != "id");
+        }
+        schema
+    }
+}
+
+impl ToSchema for TransactOp {}
+
 /// A change of one document, as a CloudEvent 1.0.
 #[derive(ToSchema)]
 #[non_exhaustive]

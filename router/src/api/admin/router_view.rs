@@ -40,7 +40,7 @@ pub async fn status(call: &Call<'_>) -> Result<ClusterDetails, Refusal> {
     };
     view.standby = StandbyInfo::of(map.wire(), now_ms());
     view.started_small = map.wire().started_small();
-    view.conditions = Some(conditions::of_status(&view.base, map.meta(), now_ms()));
+    view.conditions = Some(conditions::of_status(&view.base, &view.index_builds, map.meta(), now_ms()));
     Ok(view)
 }
 

@@ -5,6 +5,7 @@ use axum::response::Response;
 use borough_proto::document::etag;
 use borough_proto::error::ProblemType;
 use borough_proto::exchange::costly::check_request;
+use borough_proto::http_api::BatchWriteRequest;
 use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::wire::CollectionInfo;
 use borough_proto::write::batch::{Batch, deletions};
@@ -18,7 +19,6 @@ use crate::api::call::Call;
 use crate::api::read::batch_get::{check_count, put_problem};
 use crate::auth::Right;
 use crate::http::answer::{Items, json, put_json};
-use crate::http::json::BatchWriteBody;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -33,7 +33,7 @@ pub async fn batch_write(
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
-    let request: BatchWriteBody = call.parse(&body).await?;
+    let request: BatchWriteRequest = call.parse(&body).await?;
     let key = call.key()?;
     check_count("writes", request.writes.len())?;
     let map = call.map().await?;

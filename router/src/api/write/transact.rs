@@ -6,8 +6,8 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_proto::ClusterMap;
 use borough_proto::exchange::costly::check_request;
-use borough_proto::http_api::TransactionOp;
 use borough_proto::http_api::headers::BODY;
+use borough_proto::http_api::{TransactRequest, TransactionOp};
 use borough_proto::limits::{BATCH_BYTES_MAX, TRANSACTION_OPS_MAX};
 use borough_proto::write::status::Item;
 use borough_proto::write::transaction::{Transaction, resolve_ids};
@@ -20,7 +20,7 @@ use crate::api::read::batch_get::check_count_within;
 use crate::api::read::snapshot;
 use crate::auth::Right;
 use crate::http::answer::json;
-use crate::http::json::{Object, TransactBody};
+use crate::http::json::Object;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -79,7 +79,7 @@ fn committed(items: &[Item]) -> Response {
 }
 
 /// The request's operations, each with a valid `id`.
-fn operations(request: TransactBody, partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
+fn operations(request: TransactRequest, partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
     check_count_within("ops", request.ops.len(), TRANSACTION_OPS_MAX)?;
     let mut ops: Vec<_> = request.ops.into_iter().map(|Object(op)| op).collect();
     resolve_ids(&mut ops, partition)?;

@@ -1,7 +1,7 @@
 //! Index builds over existing data: repair, pause, cancel and deletion.
 
 use anyhow::{Context, Result, ensure};
-use borough_proto::conditions::of_status_with_builds;
+use borough_proto::conditions::of_status;
 use borough_proto::error::ProblemType;
 use borough_proto::http_api::ClusterDetails;
 use jepsen_tests::cases::Cases;
@@ -64,7 +64,7 @@ async fn cancel(http: &Http) -> Result<()> {
     shows(http.base(), "cluster status", &named).await?;
     let status: ClusterDetails =
         serde_json::from_slice(&http.get("/admin/v1/cluster").expect(200).await?.body)?;
-    let much_later = of_status_with_builds(&status.base, &status.index_builds, None, u64::MAX);
+    let much_later = of_status(&status.base, &status.index_builds, None, u64::MAX);
     let stuck = format!("index {id} (abandoned/main) has not finished");
     ensure!(much_later.iter().any(|found| found.message.starts_with(&stuck)), "{much_later:?}");
     until(HEAL_LIMIT, "an event that names the index", || async {

@@ -9,14 +9,8 @@ use crate::wire;
 const HOUR_MS: u64 = 3_600_000;
 const OPERATION_HOURS_MAX: u64 = 6;
 
-/// `meta` is the meta group, if the caller has the cluster map.
-pub fn of_status(status: &ClusterStatus, meta: Option<&wire::ShardInfo>, now_ms: u64) -> Vec<Condition> {
-    of_status_with_builds(status, &BTreeMap::new(), meta, now_ms)
-}
-
-/// Like [`of_status`], and names the index of a stuck build.
-#[doc(hidden)]
-pub fn of_status_with_builds(
+/// `index_builds` names the index of a stuck build. `meta` is the meta group, if the caller has the cluster map.
+pub fn of_status(
     status: &ClusterStatus,
     index_builds: &BTreeMap<String, String>,
     meta: Option<&wire::ShardInfo>,

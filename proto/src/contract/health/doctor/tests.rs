@@ -202,7 +202,8 @@ fn without_a_quorum_no_check_passes_and_no_remedy_needs_one() {
     let view: ClusterStatus = serde_json::from_value(cluster["status"].clone()).unwrap();
     let replicas = (1..=3).map(|node| crate::wire::ReplicaInfo { node, ..Default::default() }).collect();
     let meta = crate::wire::ShardInfo { replicas, ..Default::default() };
-    cluster["status"]["conditions"] = json!(conditions::of_status(&view, Some(&meta), DAY_MS));
+    cluster["status"]["conditions"] =
+        json!(conditions::of_status(&view, &Default::default(), Some(&meta), DAY_MS));
     let old_leader = evidence(&cluster);
     let no_leader =
         Evidence { status: Err("timed out".into()), router_view: Some(view), ..old_leader.clone() };

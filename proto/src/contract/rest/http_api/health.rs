@@ -71,7 +71,9 @@ pub struct ClusterDetails {
 impl ClusterDetails {
     /// The reported conditions or, for an older cluster, those that follow from its nodes, shards and operations.
     pub fn conditions_at(&self, now_ms: u64) -> Vec<Condition> {
-        self.conditions.clone().unwrap_or_else(|| conditions::of_status(&self.base, None, now_ms))
+        self.conditions
+            .clone()
+            .unwrap_or_else(|| conditions::of_status(&self.base, &self.index_builds, None, now_ms))
     }
 }
 

@@ -3,102 +3,67 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
 use super::status::{Item, Refused};
 use super::{Change, Write, check_item, check_ttls, precondition, raw_bytes, shard_of, ttl};
 use crate::error::Problem;
-use crate::http_api::{
-    AddRequest, BatchAdd, BatchDelete, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object,
-};
+use crate::http_api::{AddRequest, BatchOp, Object};
 use crate::idempotency::{CLAIM, Key, only_delete};
 use crate::wire::{self, CollectionInfo, OpStatus};
 use crate::{ClusterMap, ShardId, add, update};
 
-/// One write of a batch: an object with one member that says what is done.
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[non_exhaustive]
-pub enum BatchOp {
-    Put(Object<BatchPut>),
-    Patch(Object<BatchPatch>),
-    Delete(Object<BatchDelete>),
-    Restore(Object<BatchRestore>),
-    Add(Object<BatchAdd>),
-    Update(Object<Box<BatchUpdate>>),
-}
-
-impl BatchOp {
-    /// The name of its member, its id and its sort key.
-    pub fn outline(&self) -> (&'static str, &str, Option<&str>) {
-        match self {
-            Self::Put(Object(put)) => ("put", &put.id, put.sort.as_deref()),
-            Self::Patch(Object(patch)) => ("patch", &patch.id, patch.sort.as_deref()),
-            Self::Delete(Object(delete)) => ("delete", &delete.id, delete.sort.as_deref()),
-            Self::Restore(Object(restore)) => ("restore", &restore.record.id, restore.record.sort.as_deref()),
-            Self::Add(Object(add)) => ("add", &add.id, add.sort.as_deref()),
-            Self::Update(Object(update)) => ("update", &update.id, update.sort.as_deref()),
+fn unit_of(
+    op: BatchOp,
+    info: &CollectionInfo,
+    position: usize,
+    key: Option<&Key>,
+) -> Result<wire::Unit, Problem> {
+    let (kind, id, sort) = op.outline();
+    check_item(info, id, sort)?;
+    let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
+    let mut expires_ms = None;
+    let (change, member, if_match, if_absent, ttl_text) = match op {
+        BatchOp::Put(Object(put)) => {
+            (Change::Put(raw_bytes(put.document)), Some("document"), put.if_match, put.if_absent, put.ttl)
         }
-    }
-
-    /// Whether it has a condition on fields, and so needs the `read` right.
-    pub fn reads(&self) -> bool {
-        matches!(self, Self::Update(Object(update)) if update.condition.is_some())
-    }
-
-    fn into_unit(
-        self,
-        info: &CollectionInfo,
-        position: usize,
-        key: Option<&Key>,
-    ) -> Result<wire::Unit, Problem> {
-        let (kind, id, sort) = self.outline();
-        check_item(info, id, sort)?;
-        let (id, sort) = (id.to_owned(), sort.map(str::to_owned));
-        let mut expires_ms = None;
-        let (change, member, if_match, if_absent, ttl_text) = match self {
-            Self::Put(Object(put)) => {
-                (Change::Put(raw_bytes(put.document)), Some("document"), put.if_match, put.if_absent, put.ttl)
-            }
-            Self::Restore(Object(restore)) => {
-                expires_ms = restore.record.expires_ms;
-                let change = Change::Put(Bytes::from(restore.record.text));
-                (change, Some("record.document"), restore.if_match, restore.if_absent, None)
-            }
-            Self::Patch(Object(patch)) => {
-                (Change::Patch(raw_bytes(patch.merge)), Some("merge"), patch.if_match, false, patch.ttl)
-            }
-            Self::Add(Object(add)) => (
-                Change::add(AddRequest::new(add.add, add.at_least, add.at_most)),
-                None,
-                add.if_match,
-                false,
-                add.ttl,
-            ),
-            Self::Update(Object(mut update)) => {
-                let (if_match, ttl) = (update.if_match.take(), update.ttl.take());
-                (Change::update(update.into_request()), None, if_match, false, ttl)
-            }
-            Self::Delete(Object(delete)) => (Change::Delete, None, delete.if_match, false, None),
-        };
-        let mut write = Write::new(id, sort, change)
-            .map_err(|problem| member.into_iter().fold(problem, Problem::within))?;
-        write.precondition = precondition(if_match.as_deref(), if_absent)?;
-        write.ttl_ms = ttl(ttl_text.as_deref())?;
-        let idempotency = key.map(|key| {
-            let lifetime = expires_ms.map(|time| time + 1).or(write.ttl_ms).unwrap_or(0).to_le_bytes();
-            let names = ["batchWrite", kind, &info.name, &write.id, write.sort_text()].map(str::as_bytes);
-            let parts = [&names[..], &[&lifetime[..], &write.text[..]]].concat();
-            let used = key.used(u32::try_from(position).unwrap_or(u32::MAX), "POST", &parts);
-            wire::Idempotency { omit_documents: true, ..used }
-        });
-        let mut op = write.into_op(info)?;
-        if kind == "restore" {
-            // The default TTL does not apply. A leader that would ignore `expires_ms` rejects a TTL of 0.
-            (op.expires_ms, op.ttl_ms) = (expires_ms, expires_ms.map(|_| 0));
+        BatchOp::Restore(Object(restore)) => {
+            expires_ms = restore.record.expires_ms;
+            let change = Change::Put(Bytes::from(restore.record.text));
+            (change, Some("record.document"), restore.if_match, restore.if_absent, None)
         }
-        Ok(wire::Unit { ops: vec![op], idempotency, ..Default::default() })
+        BatchOp::Patch(Object(patch)) => {
+            (Change::Patch(raw_bytes(patch.merge)), Some("merge"), patch.if_match, false, patch.ttl)
+        }
+        BatchOp::Add(Object(add)) => (
+            Change::add(AddRequest::new(add.add, add.at_least, add.at_most)),
+            None,
+            add.if_match,
+            false,
+            add.ttl,
+        ),
+        BatchOp::Update(Object(mut update)) => {
+            let (if_match, ttl) = (update.if_match.take(), update.ttl.take());
+            (Change::update(update.into_request()), None, if_match, false, ttl)
+        }
+        BatchOp::Delete(Object(delete)) => (Change::Delete, None, delete.if_match, false, None),
+    };
+    let mut write =
+        Write::new(id, sort, change).map_err(|problem| member.into_iter().fold(problem, Problem::within))?;
+    write.precondition = precondition(if_match.as_deref(), if_absent)?;
+    write.ttl_ms = ttl(ttl_text.as_deref())?;
+    let idempotency = key.map(|key| {
+        let lifetime = expires_ms.map(|time| time + 1).or(write.ttl_ms).unwrap_or(0).to_le_bytes();
+        let names = ["batchWrite", kind, &info.name, &write.id, write.sort_text()].map(str::as_bytes);
+        let parts = [&names[..], &[&lifetime[..], &write.text[..]]].concat();
+        let used = key.used(u32::try_from(position).unwrap_or(u32::MAX), "POST", &parts);
+        wire::Idempotency { omit_documents: true, ..used }
+    });
+    let mut op = write.into_op(info)?;
+    if kind == "restore" {
+        // The default TTL does not apply. A leader that would ignore `expires_ms` rejects a TTL of 0.
+        (op.expires_ms, op.ttl_ms) = (expires_ms, expires_ms.map(|_| 0));
     }
+    Ok(wire::Unit { ops: vec![op], idempotency, ..Default::default() })
 }
 
 /// The writes for one shard, and their positions in the batch.
@@ -148,7 +113,7 @@ impl<'a> Batch<'a> {
         for (position, write) in writes.into_iter().enumerate() {
             let (kind, id, sort) = write.outline();
             let mut item = Item::new(id, sort, kind);
-            let unit = write.into_unit(info, position, key.map(|(key, _)| key));
+            let unit = unit_of(write, info, position, key.map(|(key, _)| key));
             let unit = unit.and_then(|unit| update::check_conditions(map, &unit.ops).map(|()| unit));
             let unit = unit.and_then(|unit| check_ttls(map, &unit.ops).map(|()| unit));
             let unit = unit.map_err(|problem| problem.within(&format!("writes[{position}].{kind}")));
