@@ -140,6 +140,14 @@ impl Found {
     }
 }
 
+/// Puts into an entry what its leader knows and apply must not look up (I5): the time, and the format and epoch of `map`.
+/// A shard takes the cluster's format from its first such entry after an upgrade.
+pub(crate) fn stamp(command: &mut wire::Command, map: &ClusterMap, now_ms: u64) {
+    command.stamp_ms = now_ms;
+    command.format = map.wire().format;
+    command.map_epoch = map.epoch();
+}
+
 impl Shard {
     /// False while this replica has not applied the end of the split or merge that created its shard.
     pub fn has_its_data(&self, map: &ClusterMap) -> bool {

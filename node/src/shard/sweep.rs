@@ -15,13 +15,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use borough_proto::format::{self, Feature};
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, GroupId, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{Shard, ShardMachine};
+use super::{Shard, ShardMachine, stamp};
 use crate::clock::{self, now_ms};
 use crate::raft::proposal;
 use crate::state::dedup::retention::KeyLimits;
@@ -264,12 +263,9 @@ impl Shard {
         // The plan depends on the shard's time, so the shard must ignore the sweep if a time repair begins after this.
         let known_repair = Some(self.machine.header().repair);
         let Some(sweep) = self.plan_sweep(planner).await else { return AfterSweep::Stop };
-        // From format 4 a sweep closes the collections that it empties. The entry carries the format, because it may be
-        // the shard's first one since the upgrade.
-        let format = if round.map.has(Feature::ConfirmedChanges) { format::of(round.map) } else { 0 };
         let expire_max = u64::from(sweep.expire_max);
-        let command =
-            wire::Command { stamp_ms, format, sweep: Some(sweep), known_repair, ..Default::default() };
+        let mut command = wire::Command { sweep: Some(sweep), known_repair, ..Default::default() };
+        stamp(&mut command, round.map, stamp_ms);
 
         let before = self.machine.header();
         let expired_before = self.machine.expired.load(Ordering::Relaxed);
@@ -337,7 +333,7 @@ mod tests {
         sweep(shards, map, limits, |_| limits.keys(None)).await;
     }
 
-    /// Below format 4 no shard closes a collection, so a leader with an old map can still write to it.
+    /// Until a shard has closed a collection, a leader with an old map can still write to it.
     #[tokio::test(start_paused = true)]
     async fn a_late_write_to_an_emptied_collection_is_swept() {
         let (alone, map) = (Alone::start(Duration::from_millis(1)).await, Arc::new(map(&[], 2)));

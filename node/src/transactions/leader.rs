@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
 use crate::shard::cost::Estimate;
 use crate::shard::unapplied::Charge;
-use crate::shard::{CLOSED, Shard, ShardMachine, sealed};
+use crate::shard::{CLOSED, Shard, ShardMachine, sealed, stamp};
 use crate::state;
 use crate::store::Space as _;
 
@@ -234,10 +234,8 @@ impl Leader {
             return Ok(None);
         }
         let debt = || self.shard.group.state.space().space.compaction_debt();
-        // As with locks, a sender keeps trying after `Contended`. An unnamed one may be too old to know that code.
-        let resends = self.caller != caller::UNNAMED;
-        let has_passed_throttle = self.shard.machine.throttle.admit(command, debt, deadline).await;
-        if !has_passed_throttle && resends {
+        // As with locks, a sender keeps trying after `Contended`.
+        if !self.shard.machine.throttle.admit(command, debt, deadline).await {
             return Err(Fault::new(FaultCode::Contended, "bulk writes wait for the shard's compactions"));
         }
         let wait_until = || {
@@ -245,11 +243,11 @@ impl Leader {
             // A write that is logged just before its deadline would end as unknown.
             let half = deadline.saturating_duration_since(now) / 2;
             // A refused commit would be planned and prepared again, while a resend only waits for it.
-            now + if resends && !commits(command) { half.min(ROOM_WAIT_MAX) } else { half }
+            now + if commits(command) { half } else { half.min(ROOM_WAIT_MAX) }
         };
         let refusal = |why| {
             let has_time = Instant::now() + RESEND_TIME < deadline;
-            Fault::new(if resends && has_time { FaultCode::Contended } else { FaultCode::Busy }, why)
+            Fault::new(if has_time { FaultCode::Contended } else { FaultCode::Busy }, why)
         };
         let all_lag = || self.shard.group.all_followers_lag();
         // Other shards' writes wait for the locks of a transaction that has been prepared.
@@ -330,8 +328,7 @@ impl Host for Leader {
     }
 
     fn work_max(&self) -> Option<u64> {
-        let is_counted = self.map().has(Feature::WorkBudget);
-        is_counted.then_some(self.node.config.limits.request_work_max)
+        Some(self.node.config.limits.request_work_max)
     }
 
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
@@ -343,15 +340,12 @@ impl Host for Leader {
         if !urgent {
             self.admit(command, &cascades)?;
         }
-        // The leader stamps (I5).
-        command.stamp_ms = now_ms();
-        command.format = borough_proto::format::stamp(&map);
+        stamp(command, &map, now_ms());
         command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
         command.rules = rules_of(&map, command, &cascades);
         // A coordinator gives what its earlier entries have left.
         let budget = self.work_max().filter(|_| command.units.iter().any(|unit| !unit.ops.is_empty()));
         command.work_max = budget.map(|max| command.work_max.unwrap_or(max).min(max));
-        command.map_epoch = if Feature::ConfirmedChanges.is_in(command.format) { map.epoch() } else { 0 };
         resolve_expiry(&self.shard, command);
         let proposal = proposal(&*command);
         let proposed = ProposedBytes::take(&self.node, proposal.0.len() as u64 + COMMAND_OVERHEAD_BYTES);

@@ -71,7 +71,7 @@ async fn resolves_and_the_nodes_own_writes_pass_a_full_shard() {
     let _held = [EVE, BOB].map(fill);
     assert_eq!(attempt(&alone, EVE, cheap(), LONG).await, Err((FaultCode::Contended, Outcome::NotApplied)));
     let unnamed = attempt(&alone, caller::UNNAMED, cheap(), LONG).await;
-    assert_eq!(unnamed, Err((FaultCode::Busy, Outcome::NotApplied)));
+    assert_eq!(unnamed, Err((FaultCode::Contended, Outcome::NotApplied)));
     let resolve = step_unit(wire::Txn::default(), Kind::Resolve(wire::Resolve::default()));
     attempt(&alone, EVE, vec![resolve], LONG).await.unwrap();
     attempt(&alone, caller::NODE, cheap(), LONG).await.unwrap();

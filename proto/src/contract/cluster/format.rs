@@ -121,8 +121,3 @@ pub fn fallback(wanted: u32) -> Option<u32> {
 pub(crate) fn of_new_definitions(format: u32) -> u32 {
     if Feature::VersionedDefinitions.is_in(format) { V5 } else { 0 }
 }
-
-/// The value of [`wire::Command::format`] in a cluster with this map.
-pub fn stamp(map: &ClusterMap) -> u32 {
-    Some(map.wire().format).filter(|&format| format >= V3).unwrap_or(0)
-}
