@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use borough_proto::diagnostics::IdempotencyKeys;
-use borough_proto::format::Feature;
 use borough_proto::idempotency::written_collections;
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
 use borough_proto::wire::{self, Fault, FaultCode};
@@ -58,7 +57,6 @@ impl KeyBytesBudget {
         let room = self.bytes_max.saturating_sub(others).max(share.saturating_mul(limit_factor));
         match self.explicit {
             Some(bytes_max) => KeyLimits::evicting(bytes_max.saturating_mul(limit_factor)),
-            None if !Feature::ProtectedKeys.is_in(header.format) => KeyLimits::evicting(room),
             None => KeyLimits::protecting(room),
         }
     }
@@ -72,7 +70,7 @@ pub fn admit(map: &ClusterMap, shard: &Shard, command: &mut wire::Command) -> Re
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     for unit in &mut command.units {
         let Some(key) = &mut unit.idempotency else { continue };
-        // Older routers do not say so themselves.
+        // The stored response must match the reply, which omits the documents of several operations.
         key.omit_documents |= several;
         key.incarnations = incarnations(map, &unit.ops);
         key.collections = written_collections(&unit.ops);
@@ -111,10 +109,7 @@ fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
 /// The state of the keys in the shards that the node leads.
 pub fn report(node: &Node) -> IdempotencyKeys {
     let (budget, led) = (KeyBytesBudget::of(node), node.led_shards());
-    let evicted_ms = |shard: &Shard| {
-        shard.machine.keys_evicted_ms.load(Relaxed).max(shard.machine.header().keys_evicted_ms)
-    };
-    let evicted_ms = led.iter().map(evicted_ms).max().unwrap_or(0);
+    let evicted_ms = led.iter().map(|shard| shard.machine.header().keys_evicted_ms).max().unwrap_or(0);
     let mut report = IdempotencyKeys::default();
     report.window_seconds = (now_ms().saturating_sub(evicted_ms) / 1000).min(IDEMPOTENCY_RETENTION.as_secs());
     report.refusing = led.iter().any(|shard| shard.machine.key_share.lock().is_some());
@@ -150,18 +145,17 @@ mod tests {
     #[test]
     fn a_shard_has_its_even_share_and_what_the_others_leave() {
         const GIB: u64 = 1 << 30;
-        let limits = |explicit, bytes_max, used, own, format| {
-            let header = Header { idempotency_bytes: own, format, ..Header::default() };
+        let limits = |explicit, bytes_max, used, own| {
+            let header = Header { idempotency_bytes: own, ..Header::default() };
             KeyBytesBudget { explicit, bytes_max, used, shares: 8 }.limits(&header, 1)
         };
-        assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB, 3), KeyLimits::protecting(6 * GIB));
-        assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0, 3), KeyLimits::protecting(GIB));
-        assert_eq!(limits(None, 0, GIB, 0, 3), KeyLimits::protecting(SHARD_BYTES_MIN));
-        assert_eq!(limits(None, 8 * GIB, 0, 0, 0), KeyLimits::evicting(8 * GIB));
-        assert_eq!(limits(Some(1 << 16), 8 * GIB, 0, 0, 3), KeyLimits::evicting(1 << 16));
+        assert_eq!(limits(None, 8 * GIB, 5 * GIB, 3 * GIB), KeyLimits::protecting(6 * GIB));
+        assert_eq!(limits(None, 8 * GIB, 9 * GIB, 0), KeyLimits::protecting(GIB));
+        assert_eq!(limits(None, 0, GIB, 0), KeyLimits::protecting(SHARD_BYTES_MIN));
+        assert_eq!(limits(Some(1 << 16), 8 * GIB, 0, 0), KeyLimits::evicting(1 << 16));
 
         let of_half = |explicit| {
-            let header = Header { format: 4, ..Header::default() };
+            let header = Header::default();
             KeyBytesBudget { explicit, bytes_max: 8 * GIB, used: 9 * GIB, shares: 8 }.limits(&header, 4)
         };
         assert_eq!(of_half(None), KeyLimits::protecting(4 * GIB));

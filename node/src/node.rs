@@ -17,7 +17,6 @@ use arc_swap::ArcSwap;
 use borough_proto::exchange::fence::Run;
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::format::Feature;
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -175,7 +174,6 @@ impl Node {
         }
         let _one_at_a_time = self.reconciling.lock().await;
         let me = self.node_id();
-        self.groups.receiver.set_format(map.wire().format);
         self.share_engine_cache(map);
         let mut wanted: HashMap<ReplicaId, (GroupId, bool)> = HashMap::new();
         for (group, info) in map.wire().groups() {
@@ -231,8 +229,7 @@ impl Node {
         {
             failures.push(error.to_string());
         }
-        // Leases wait for the data format, because after a rollback an older version would forget a promise.
-        if self.config.raft.lease_reads && Feature::LeaseReads.is_in(self.disk.registry.format()) {
+        if self.config.raft.lease_reads {
             match self.disk.registry.record_leases(&self.disk.dir) {
                 Ok(()) => self.groups.allow_leases(),
                 Err(error) => tracing::warn!(%error, "leases stay off until the cluster map changes"),

@@ -169,8 +169,7 @@ impl Pacer {
 
     /// [`Self::note_work`] for work that also loads another node, which has told its own allowance.
     pub(crate) fn note_work_with(&self, percent: u32, has_requests: bool) -> Allowance {
-        // Releases before 0.6 tell nothing.
-        let share = if percent == 0 { SHARE_UNSURE } else { f64::from(percent) / 100.0 };
+        let share = (f64::from(percent) / 100.0).max(SHARE_MIN);
         let own = self.note_work();
         Allowance {
             share: if self.gives_way { own.share.min(share) } else { own.share },

@@ -6,7 +6,6 @@ mod redrive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::subscription_task::Task;
@@ -34,18 +33,6 @@ const FILLING_PERCENT: u64 = 50;
 fn ago_ms(age: Duration) -> u64 {
     let now_ms = clock::now_ms();
     now_ms.saturating_sub(clock::extend_retention(age).as_secs().saturating_mul(1000))
-}
-
-/// The router has raised the format, but this node may not know yet.
-fn check_format(map: &ClusterMap, feature: Feature) -> Result<(), Fault> {
-    if !map.has(feature) {
-        let needed = feature.format();
-        return Err(Fault::new(
-            FaultCode::NotFresh,
-            format!("this node has not heard of data format {needed} yet"),
-        ));
-    }
-    Ok(())
 }
 
 /// One subscription in a shard that this node leads.
@@ -95,15 +82,9 @@ impl Subscription<'_> {
                     && update.extend_ms.is_none_or(allowed)
                     && update.delay_ms.is_none_or(allowed) =>
             {
-                if update.unstarted {
-                    check_format(&map, Feature::Unstarted)?;
-                } else if update.delay_ms.is_some() {
-                    check_format(&map, Feature::Delays)?;
-                }
                 reply.outcome = Some(self.propose(Task::Update(update), call.session).await?);
             }
             Some(Call::Redrive(page)) => {
-                check_format(&map, Feature::Redrive)?;
                 reply.redrive = Some(Box::pin(self.redrive(&map, info, page)).await?);
             }
             Some(_) | None => {
@@ -267,12 +248,7 @@ impl Subscription<'_> {
         let records = self.records(leases.clone()).await?;
         let indexes =
             self.leader.machine().indexes.load().of(collection).map(|index| index.info.clone()).collect();
-        let writer = dead_letter::Writer {
-            map,
-            name: &info.name,
-            indexes,
-            may_omit_key: map.has(Feature::KeylessDeadLetters),
-        };
+        let writer = dead_letter::Writer { map, name: &info.name, indexes };
         let items =
             leases.into_iter().zip(&records).map(|(lease, record)| writer.item(lease, record)).collect();
         let outcome =

@@ -103,12 +103,8 @@ async fn exchange(node: &Node, turn: usize) {
     if let Some(peer) = peer(node, turn) {
         let Ok(mut client) = node.peers.certificates_client(peer) else { return };
         let own = node.membership.certificates.lock().to_wire();
-        match timeout(EXCHANGE_MAX, client.exchange(own)).await {
-            Ok(Ok(theirs)) => merge(node, theirs.into_inner()),
-            // A node before release 0.6 has nothing to tell.
-            Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {}
-            Ok(Err(_)) | Err(_) => return,
-        }
+        let Ok(Ok(theirs)) = timeout(EXCHANGE_MAX, client.exchange(own)).await else { return };
+        merge(node, theirs.into_inner());
     }
     node.membership.certificates.lock().heard_at = Some(Instant::now());
 }

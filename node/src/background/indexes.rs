@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::format::Feature;
-use borough_proto::unconfirmed;
 use borough_proto::wire::{self, Fault};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
@@ -41,7 +39,6 @@ pub async fn run(node: Arc<Node>) {
         () = Box::pin(recheck(&node)) => {}
         () = Box::pin(search_hidden(&node)) => {}
         () = Box::pin(clean(&node)) => {}
-        () = Box::pin(drop_unique(&node)) => {}
         () = node.stop.cancelled() => {}
     }
 }
@@ -85,25 +82,6 @@ async fn define(node: &Arc<Node>) {
         }
         // A new leadership or a first count does not change the map.
         let _ = tokio::time::timeout(POLL, maps.changed()).await;
-    }
-}
-
-/// Below data format 4 no log can close a unique index. It is dropped once every shard's leader knows of its deletion.
-async fn drop_unique(node: &Arc<Node>) {
-    let mut maps = node.map.watch();
-    loop {
-        let map = node.map.get();
-        let mut deleted =
-            led_indexes(node, |index| index.info.unique && !index.info.global && !index.dropped);
-        deleted.retain(|(_, index)| !map.has(Feature::ConfirmedChanges) && map.is_deleted(index.info.id));
-        if !deleted.is_empty()
-            && unconfirmed::ask_leaders(node.forwarder(), &map, background_deadline()).await.is_ok()
-        {
-            let drops: Vec<_> =
-                deleted.iter().map(|(leader, index)| backfill::drop_index(leader, index.info.id)).collect();
-            join_all(drops).await.into_iter().for_each(logged);
-        }
-        let _ = tokio::time::timeout(MAINTAIN_EVERY, maps.changed()).await;
     }
 }
 
@@ -187,9 +165,6 @@ async fn take_turn(admission: &Admission, leader: &Leader, index: &Arc<Index>, s
 
 /// Takes one step in each shard whose collections' sizes lack some documents. Returns whether there was one to take.
 async fn measure(node: &Arc<Node>) -> bool {
-    if !node.map.get().has(Feature::Sizes) {
-        return false;
-    }
     let mut worked = false;
     for leader in
         Leader::all(node, |machine| !machine.header().measured && machine.header().document_bytes > 0)
@@ -232,7 +207,7 @@ async fn search_hidden(node: &Arc<Node>) {
         };
         for (leader, index) in led_indexes(node, is_unchecked) {
             let known = leader.machine().hidden_keys.lock().get(&index.info.id).map(|found| found.violations);
-            if known != Some(0) && leader.map().has(Feature::ReferenceArrays) {
+            if known != Some(0) {
                 logged(search_shard(&node.admission, &leader, &index).await);
             }
         }

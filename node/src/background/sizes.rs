@@ -1,6 +1,6 @@
 //! Measures the part of each replica that its header does not count, such as index rows and backlogs.
 //!
-//! Counters in the replicated state would cost writes a read, and older releases would not keep them (I5). A replica is
+//! Counters in the replicated state would cost writes a read, and need a new data format (I5). A replica is
 //! measured again only after it has changed, and all of this takes about a hundredth of one thread's time.
 
 use std::collections::HashMap;

@@ -28,7 +28,7 @@ const MEASURE_BYTES_MAX: u64 = 64 << 20;
 /// By a shard and the position of a hold: the size of the records after it, and up to which position they are counted.
 type Sizes = HashMap<(ShardId, u64), (u64, u64)>;
 
-/// Creates or moves a chain's hold. A chain in the map proves that the cluster is at the data format for that.
+/// Creates or moves a chain's hold.
 ///
 /// # Errors
 /// `Invalid` positions, or why the entry was not applied.

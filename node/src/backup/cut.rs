@@ -96,8 +96,7 @@ fn seeking<'a>(map: &'a wire::ClusterMap, reports: &[wire::ShardPosition]) -> Op
             |report: &wire::ShardPosition| report.backlogs.get(&info.id).map_or(0, |own| own.seek_revision);
         reports.iter().any(|report| finished(report) < info.seek_revision)
     };
-    let found = map.subscriptions.iter().find(|info| map.has(Feature::BacklogBackups) && is_behind(info));
-    found.map(|info| info.name.as_str())
+    map.subscriptions.iter().find(|info| is_behind(info)).map(|info| info.name.as_str())
 }
 
 fn assemble(

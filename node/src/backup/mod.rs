@@ -14,7 +14,7 @@ pub(crate) fn chain_lost() -> wire::BackupReply {
     wire::BackupReply { chain_lost: true, ..Default::default() }
 }
 
-/// A standby's collections are closed, so its backup would be empty. Workers of every release give up on this fault.
+/// A standby's collections are closed, so its backup would be empty. Workers give up on this fault.
 pub(crate) fn refuse_standby(map: &wire::ClusterMap) -> Result<(), Fault> {
     if map.restores.iter().any(|restore| restore.standby.is_some()) {
         return Err(Fault::new(FaultCode::Invalid, borough_proto::standby::NO_COPY));

@@ -84,17 +84,7 @@ pub async fn page(
         selection.bytes_max = SHORT_PAGE_BYTES;
     }
     selection.collections.retain(|id| page.collections.is_empty() || page.collections.contains(id));
-    let map = leader.map();
-    let origin = hash_id(map.cluster_id());
-    if !page.backlogs
-        && page.probe.is_none()
-        && page.cursor.is_empty()
-        && !map.wire().subscriptions.is_empty()
-    {
-        tracing::warn!(
-            "a backup leaves out the subscriptions: its worker is of an older release, or the data format is below 3"
-        );
-    }
+    let origin = hash_id(leader.map().cluster_id());
     let reading = read(leader, move |storage| {
         if backlogs::is_cursor(&page.cursor) {
             let (events, next) =

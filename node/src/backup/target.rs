@@ -17,7 +17,6 @@ fn invalid(detail: &str) -> Fault {
     Fault::new(FaultCode::Invalid, detail)
 }
 
-/// A restore in the map also proves that the cluster is at the data format of these entries.
 fn restore(leader: &Leader, id: u64) -> Result<wire::Restore, Fault> {
     let found = leader.map().wire().restores.iter().find(|restore| restore.id == id).cloned();
     found.ok_or_else(|| invalid("the restore has ended, or its collections were deleted"))

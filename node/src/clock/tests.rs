@@ -108,8 +108,6 @@ struct Member {
     /// Its clock and whether that is confirmed, while it runs.
     running: Option<(Clock, bool)>,
     cut_off: bool,
-    /// Nodes of earlier releases tell only their wall clock.
-    old: bool,
 }
 
 /// Nodes that stored [`START`] as their shards' time.
@@ -120,7 +118,7 @@ struct Cluster {
 
 impl Cluster {
     fn stopped(errors: &[i64]) -> Self {
-        let member = |&error| Member { error, running: None, cut_off: false, old: false };
+        let member = |&error| Member { error, running: None, cut_off: false };
         Self { members: errors.iter().map(member).collect(), elapsed: HOUR }
     }
 
@@ -144,8 +142,7 @@ impl Cluster {
         let answer = |(peer, member): (usize, &Member)| {
             let reachable = peer != at && !member.cut_off && !self.members[at].cut_off;
             let (clock, confirmed) = member.running.as_ref().filter(|_| reachable)?;
-            let (wall, confirmed) =
-                (self.reading(peer).wall, (*confirmed && !member.old).then_some(clock.time));
+            let (wall, confirmed) = (self.reading(peer).wall, confirmed.then_some(clock.time));
             Some(Answer { asked: self.elapsed, answered: self.elapsed, wall, confirmed })
         };
         let answers = self.members.iter().enumerate().filter_map(answer).collect();
@@ -189,12 +186,9 @@ const ERRORS: [i64; 5] = [YEAR, 7200, 5, -7200, -50 * YEAR];
 fn wrong_clocks_of_a_minority_or_of_one_of_two_move_no_node_time() {
     // Members, wrong clocks, and right nodes that are down.
     for (size, wrong, down) in [(2, 1, 0), (3, 1, 0), (3, 1, 1), (4, 1, 1), (5, 2, 0), (5, 2, 2)] {
-        for (error, boots, old) in
-            ERRORS.into_iter().flat_map(|it| [(it, false, false), (it, true, false), (it, true, true)])
-        {
+        for (error, boots) in ERRORS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
             let mut cluster = Cluster::right(size);
             cluster.members.iter_mut().rev().take(down).for_each(|member| member.running = None);
-            cluster.members.iter_mut().skip(wrong).for_each(|member| member.old = old);
             for at in 0..wrong {
                 cluster.members[at].error = error;
                 if boots {

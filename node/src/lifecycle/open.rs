@@ -362,7 +362,6 @@ fn choose_engine(
 /// Opens the replicas that the log knows. Removes spaces that none of them uses.
 pub(crate) async fn open_stored(node: &Arc<Node>, progress: &Progress) -> Result<(), RunError> {
     let fail = |detail: String| RunError::DataDir(node.disk.dir.error(detail));
-    node.groups.receiver.set_format(node.map.get().wire().format);
     let logged = node.disk.wal.groups();
     // Finish interrupted removals.
     for &replica in

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
 use borough_proto::wire;
 
 use super::Node;
@@ -34,12 +33,8 @@ impl Node {
     /// The engine for a node that joins through this one. A cluster from an older release records one only with its
     /// first conversion.
     pub(crate) fn engine_of_cluster(&self) -> wire::StorageEngine {
-        let map = self.map.get();
-        match map.wire().engine() {
-            // After a rollback, the new node would expect sled.
-            wire::StorageEngine::Unspecified if map.has(Feature::ClusterEngine) => {
-                self.engine_kind().to_wire()
-            }
+        match self.map.get().wire().engine() {
+            wire::StorageEngine::Unspecified => self.engine_kind().to_wire(),
             engine => engine,
         }
     }

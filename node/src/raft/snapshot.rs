@@ -14,10 +14,9 @@ pub(super) mod staging;
 use std::collections::HashMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use borough_proto::format::Feature;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
@@ -352,8 +351,6 @@ pub struct SnapshotReceiver {
     partial: Mutex<HashMap<ReplicaId, Partial>>,
     /// Each replica's running transfer: the snapshot's id, and a token that is cancelled when it ends.
     receiving: Mutex<HashMap<ReplicaId, (u64, CancellationToken)>>,
-    /// The cluster's data format, as far as it is known.
-    format: AtomicU32,
     /// The memory in which the running transfers sort their records (I8).
     held_bytes: usize,
 }
@@ -396,13 +393,8 @@ impl SnapshotReceiver {
         Self {
             partial: Mutex::default(),
             receiving: Mutex::default(),
-            format: AtomicU32::default(),
             held_bytes: usize::try_from(buffers.incoming_snapshots_bytes()).unwrap_or(usize::MAX),
         }
-    }
-
-    pub(crate) fn set_format(&self, format: u32) {
-        self.format.fetch_max(format, Ordering::Relaxed);
     }
 
     /// Receives one snapshot for `group`; `chunks` are those after the header.
@@ -559,8 +551,7 @@ impl SnapshotReceiver {
         let staged = crate::blocking::run(move || state.stage()).await;
         let (generation, space) =
             staged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
-        let writes_tables =
-            Feature::IngestedSnapshots.is_in(self.format.load(Ordering::Relaxed)) && group.state.has_tables();
+        let writes_tables = group.state.has_tables();
         Ok(Partial { snapshot, last_index, next: 0, generation, staging: Staging::new(space, writes_tables) })
     }
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::ShardId;
-use borough_proto::format::Feature;
 use borough_proto::wire::reshard_request::Call;
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
@@ -52,10 +51,7 @@ async fn answer(
         Some(Call::Propose(wire::ReshardTask { id, task: Some(Task::Index(wanted)) })) => {
             Box::pin(index_step(leader, id, wanted, deadline)).await
         }
-        Some(Call::Propose(task)) => {
-            check_backlogs(node, leader, &task)?;
-            propose(leader, task, deadline).await
-        }
+        Some(Call::Propose(task)) => propose(leader, task, deadline).await,
         Some(Call::Read(wanted)) => read_page(leader, wanted).await,
         Some(Call::Quiesce(_)) => quiesce(leader, wait).await.map(|()| wire::ReshardReply::default()),
         Some(Call::Inspect(_)) => inspect(node, leader).await,
@@ -90,24 +86,6 @@ fn check(header: &Header, id: u64) -> Result<(), Fault> {
         _ => "it has stopped its journal",
     };
     Err(Fault::new(FaultCode::Invalid, reason))
-}
-
-/// Below data format 3 a merged backlog gets no extra room, so it would lose the events above the limit.
-fn check_backlogs(node: &Node, leader: &Leader, task: &wire::ReshardTask) -> Result<(), Fault> {
-    let (map, queues) = (leader.map(), Arc::clone(&leader.machine().queues.borrow()));
-    let ends_merge = matches!(&task.task, Some(Task::Finish(finish)) if finish.sources.len() > 1);
-    if !ends_merge || map.has(Feature::MergedBacklogs) || leader.machine().header().is_filled() {
-        return Ok(());
-    }
-    let total_max = node.config.limits.changes_held_bytes_max;
-    let mut full = queues.all().filter(|queue| queue.bytes > queues.bytes_max(queue, total_max));
-    full.find_map(|queue| map.subscription_by_id(queue.info.id)).map_or(Ok(()), |info| {
-        let detail = format!(
-            "the backlog of subscription {:?} is too large for one shard; let its workers catch up, or run `borough cluster upgrade`",
-            info.name
-        );
-        Err(Fault::new(FaultCode::Invalid, detail))
-    })
 }
 
 async fn propose(

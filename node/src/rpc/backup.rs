@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
-use borough_proto::format::Feature;
+use borough_proto::format::{Feature, OLDEST};
 use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
 use borough_proto::wire::{data_reply, data_request};
 use borough_proto::{ShardId, token};
@@ -33,7 +33,6 @@ const READS_MAX: usize = 4;
 const DATA_TIMEOUT_MS: u32 = 8000;
 /// The largest reply to a read of documents by their keys.
 const READ_BYTES_MAX: u64 = 2 << 20;
-const OVERTAKEN: &str = "an erasure has changed this cut; run the backup again, or upgrade borough";
 
 /// Serves `borough.v1.Backup`.
 pub struct BackupService {
@@ -88,6 +87,12 @@ impl BackupService {
         let wire::BackupRequest { first, last, call, format, .. } = request;
         let (leader, done) = (|| self.leader(first, last), |()| wire::BackupReply::default());
         let map = self.node.map.get();
+        if call.is_some() && format < OLDEST {
+            return Err(Fault::new(
+                FaultCode::Invalid,
+                "this program is older than release 0.7; upgrade borough",
+            ));
+        }
         if call.is_some() && map.standby().is_some() {
             check_caller(map.wire(), format)?;
         }
@@ -135,7 +140,7 @@ impl BackupService {
             Some(Call::Cut(chain)) => {
                 check_caller(map.wire(), format)?;
                 let reply = self.cuts.take(&self.node, &chain).await?;
-                // An older worker would store those collections without their documents.
+                // A worker of release 0.7 would store those collections without their documents.
                 if !Feature::RestoredPages.is_in(format)
                     && reply.cut.as_ref().is_some_and(|cut| !cut.installed.is_empty())
                 {
@@ -152,17 +157,7 @@ impl BackupService {
             Some(Call::Page(page)) => {
                 self.paced(Box::pin(source::page(&leader()?, first..=last, page, deadline))).await
             }
-            Some(Call::Changes(read)) => {
-                if !Feature::ChainGaps.is_in(format) && would_miss_gap(map.wire(), &read.chain) {
-                    return Ok(chain_lost());
-                }
-                let reply = source::changes(&leader()?, first..=last, read, deadline).await?;
-                // An older worker would ignore the flag and store a torn cut. Its next run takes a later one.
-                if reply.overtaken && !Feature::Erasure.is_in(format) {
-                    return Err(Fault::new(FaultCode::Invalid, OVERTAKEN));
-                }
-                Ok(reply)
-            }
+            Some(Call::Changes(read)) => source::changes(&leader()?, first..=last, read, deadline).await,
             Some(Call::Progress(slice)) => source::progress(&leader()?, slice).await,
             Some(Call::IndexProgress(index)) => source::index_progress(&leader()?, index).await,
             Some(Call::Install(install)) if map.standby().is_some() => {
@@ -292,36 +287,18 @@ fn is_part_of_backup(call: Option<&Call>) -> bool {
     }
 }
 
-/// A worker before release 0.7 would continue a closed chain, or lead a standby into a newer chain without the documents
-/// that only that one has.
-fn would_miss_gap(map: &wire::ClusterMap, chain: &str) -> bool {
-    let lacking = |chain: &str| map.chain_gaps.get(chain).map_or(0, |gap| gap.collections.len());
-    map.chain_gaps.get(chain).is_some_and(|gap| gap.closed_ms.is_some())
-        || map.backup_chains.keys().any(|other| lacking(other) < lacking(chain))
-}
-
-/// An older caller would drop rules and the options of indexes, from a backup or from a standby.
+/// A caller of release 0.7 would drop the Unicode case folding of an index, from a backup or from a standby.
 fn check_caller(map: &wire::ClusterMap, format: u32) -> Result<(), Fault> {
     let planned =
         map.restores.iter().flat_map(|restore| &restore.standby).flat_map(|standby| &standby.indexes);
-    let known = format.max(Feature::Indexes.format());
-    let index = map.indexes.iter().chain(planned).find(|index| index.format() > known);
-    let collection = map.collections.iter().find(|info| !Feature::Rules.is_in(format) && info.has_rules());
-    let unknown = match (index, collection) {
-        (Some(index), _) if index.reference.is_some() => format!("the cluster has {}", index.label(map)),
-        (Some(index), _) if Feature::UnicodeFolding.is_in(index.format()) => {
-            format!("index {} ignores case in all alphabets", index.name)
-        }
-        (Some(index), _) if !index.is_extended() => {
-            format!("index {} is global or has an array or descending field", index.name)
-        }
-        (Some(index), _) => {
-            format!("index {} is partial, or has a timestamp or a path that starts with a dot", index.name)
-        }
-        (None, Some(info)) => format!("collection {} has rules", info.name),
-        (None, None) => return Ok(()),
+    let Some(index) = map.indexes.iter().chain(planned).find(|index| index.format() > format) else {
+        return Ok(());
     };
-    Err(Fault::new(FaultCode::Invalid, format!("{unknown}; upgrade borough to back it up or restore it")))
+    let detail = format!(
+        "index {} ignores case in all alphabets; upgrade borough to back it up or restore it",
+        index.name
+    );
+    Err(Fault::new(FaultCode::Invalid, detail))
 }
 
 fn audit(actor: &str, request: &Request<wire::BackupRequest>) {
@@ -385,7 +362,6 @@ impl wire::backup_server::Backup for BackupService {
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
-    use borough_proto::format::{V3, V4};
     use borough_proto::positions::Positions;
     use borough_proto::wire::op::Action;
 
@@ -395,12 +371,12 @@ mod tests {
     use crate::transactions::{background_deadline, erase};
 
     #[tokio::test(start_paused = true)]
-    async fn an_older_worker_is_refused_only_the_cut_that_an_erasure_has_changed() {
+    async fn only_the_cut_that_an_erasure_has_changed_is_overtaken() {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
         let map = wire::ClusterMap {
             epoch: 1,
-            format: V4,
+            format: OLDEST,
             shards: vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }],
             collections: vec![wire::CollectionInfo { id: 1, ..Default::default() }],
             next_collection: 2,
@@ -415,12 +391,13 @@ mod tests {
             Box::pin(service.serve(request, background_deadline())).await.map_err(|fault| fault.code())
         };
         let hold = wire::HoldChain { chain: "c".to_owned(), positions: None, keep_ms: 3_600_000 };
-        let start = ask(V3, Call::Hold(hold)).await.unwrap().number;
-        let is_overtaken = async |format: u32, index: u64| {
+        assert_eq!(ask(OLDEST - 1, Call::Hold(hold.clone())).await.err(), Some(FaultCode::Invalid));
+        let start = ask(OLDEST, Call::Hold(hold)).await.unwrap().number;
+        let is_overtaken = async |index: u64| {
             let at = |position| Some(wire::Positions::from(&Positions::uniform(position)));
             let (after, through) = (at(start), at(leader.machine().header().end_of(index)));
             let read = wire::ReadChain { chain: "c".to_owned(), after, through, ..Default::default() };
-            let reply = ask(format, Call::Changes(read)).await;
+            let reply = ask(OLDEST, Call::Changes(read)).await;
             assert!(reply.iter().all(|reply| !reply.records.is_empty()), "{reply:?}");
             reply.map(|reply| reply.overtaken)
         };
@@ -437,10 +414,9 @@ mod tests {
         let erasing = erase::proceed(&leader, erasure, &mut reply, background_deadline());
         let later = Box::pin(erasing).await.unwrap();
 
-        assert_eq!(is_overtaken(V3, touched).await, Err(FaultCode::Invalid));
-        assert_eq!(is_overtaken(V4, touched).await, Ok(true));
-        assert_eq!(is_overtaken(V3, untouched).await, Ok(false));
-        assert_eq!(is_overtaken(V3, later).await, Ok(false));
+        assert_eq!(is_overtaken(touched).await, Ok(true));
+        assert_eq!(is_overtaken(untouched).await, Ok(false));
+        assert_eq!(is_overtaken(later).await, Ok(false));
         alone.end().await;
     }
 }

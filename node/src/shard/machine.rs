@@ -32,7 +32,6 @@ use crate::config::buffers::Buffers;
 use crate::fault::defect::{self, Defect};
 use crate::raft::{Machine, Reply};
 use crate::state::changes::Rules;
-use crate::state::dedup::retention::TrimmedKeys;
 use crate::state::index::Indexes;
 use crate::state::reshard::Phase;
 use crate::state::reshard::seed::Checkpoint;
@@ -101,8 +100,6 @@ pub struct ShardMachine {
     pub(crate) checkpoints: Checkpoints,
     /// While its idempotency records cannot be made to fit, the most bytes of them that a caller may hold.
     pub key_share: Mutex<Option<u64>>,
-    /// The stamp of the newest idempotency record that this process has evicted. Below format 3 the header lacks it.
-    pub keys_evicted_ms: AtomicU64,
     pub reads: AtomicU64,
     pub writes: AtomicU64,
     /// The CPU time that applying has taken while the shard's limit factor was above 1.
@@ -160,7 +157,6 @@ impl ShardMachine {
             quiet_until: Mutex::default(),
             checkpoints: Checkpoints::default(),
             key_share: Mutex::default(),
-            keys_evicted_ms: AtomicU64::new(0),
             reads: AtomicU64::new(0),
             writes: AtomicU64::new(0),
             apply_cpu_ns: AtomicU64::new(0),
@@ -389,7 +385,6 @@ impl ShardMachine {
         let new_indexes = indexes.filter(|indexes| !Arc::ptr_eq(&self.indexes.load(), indexes)).cloned();
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         self.next_time_ms.store(applied.header.time_ms, Ordering::Release);
-        self.keys_evicted_ms.fetch_min(applied.header.time_ms, Ordering::Relaxed);
         let cached_as = self.cached_as.lock().take();
         space.apply(applied.batch)?;
         self.emptied.after_batch(&applied.touched);
@@ -406,7 +401,7 @@ impl ShardMachine {
             });
         }
         self.publish_sizes(&applied.memory);
-        let TrimmedKeys { evicted_ms, bodies_dropped } = applied.memory.trimmed_keys;
+        let bodies_dropped = applied.memory.bodies_dropped;
         self.expired.fetch_add(applied.memory.expired, Ordering::Relaxed);
         *memory = applied.memory;
         self.stalls.lock().retain(|&subscription, _| memory.is_stalled(subscription));
@@ -439,7 +434,6 @@ impl ShardMachine {
         }
         if applied.swept.keys_evicted > 0 {
             metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
-            self.keys_evicted_ms.fetch_max(evicted_ms, Ordering::Relaxed);
         }
         if bodies_dropped > 0 {
             metrics::counter!("borough_idempotency_bodies_dropped_total").increment(bodies_dropped);

@@ -24,7 +24,6 @@ pub struct Writer<'a> {
     pub name: &'a str,
     /// Of the dead letter collection.
     pub indexes: Vec<wire::IndexInfo>,
-    pub may_omit_key: bool,
 }
 
 impl Writer<'_> {
@@ -32,7 +31,7 @@ impl Writer<'_> {
     pub fn item(&self, lease: wire::Lease, record: &ChangeRecord) -> Item {
         let sort = format!("{:016x}-{}", lease.event, self.name);
         let mut item = Item { lease: Some(lease), id: record.id.clone(), sort, ..Item::default() };
-        for omit_key in [false, self.may_omit_key] {
+        for omit_key in [false, true] {
             for images in [Images::Both, Images::After, Images::None] {
                 for layout in [Layout::Plain, Layout::Aside, Layout::Alone] {
                     (item.document, item.omit_key) = (self.render(lease, record, images, layout), omit_key);
@@ -88,8 +87,7 @@ mod tests {
             serde_json::from_value::<IndexDefinition>(definition).unwrap().into()
         };
         let map = &ClusterMap::try_from(wire::ClusterMap::default()).unwrap();
-        let writer =
-            Writer { map, name: "work", indexes: fields.iter().map(index).collect(), may_omit_key: true };
+        let writer = Writer { map, name: "work", indexes: fields.iter().map(index).collect() };
         let record = ChangeRecord {
             kind: wire::ChangeKind::Created.into(),
             id: "a".to_owned(),

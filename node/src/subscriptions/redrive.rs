@@ -213,7 +213,7 @@ mod tests {
             write_event(&mut out, map, record, event_number(record, kind), Images::Both);
             out
         };
-        let writer = Writer { map, name: "work", indexes: Vec::new(), may_omit_key: true };
+        let writer = Writer { map, name: "work", indexes: Vec::new() };
         for (_, kind) in TYPES {
             let record = ChangeRecord {
                 position: 0x3_0000,

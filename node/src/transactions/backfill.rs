@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use borough_proto::ShardId;
-use borough_proto::format::Feature;
 use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
 use bytes::Bytes;
@@ -35,10 +34,6 @@ async fn propose_all(host: &impl Host, tasks: Vec<Task>) -> Result<(), Fault> {
 /// When this replica no longer leads.
 pub async fn sync_definitions(host: &impl Host) -> Result<(), Fault> {
     let (map, indexes) = (host.map(), host.machine().indexes.load_full());
-    // A read never raises the format, so older clusters count by reading.
-    if !map.has(Feature::Indexes) {
-        return Ok(());
-    }
     let counted = std::mem::take(&mut *host.machine().counted.lock());
     let mut missing = host.machine().index_work(&map).missing.clone();
     missing.extend(counted.into_iter().map(Index::counter).filter(|info| indexes.lacks(info)));
@@ -62,9 +57,7 @@ pub(crate) async fn drop_unused(host: &impl Host) -> Result<(), Fault> {
     };
     // Another shard may answer lookups from its claims until it has closed the index, so writes must keep taking them.
     let is_unused = |info: &wire::IndexInfo| {
-        !is_awaited(info)
-            && !info.global
-            && (!info.unique || (map.has(Feature::ConfirmedChanges) && !map.is_closing(info.id)))
+        !is_awaited(info) && !info.global && (!info.unique || !map.is_closing(info.id))
     };
     let work = host.machine().index_work(&map);
     let deleted = work
@@ -116,14 +109,6 @@ pub(crate) async fn drop_global(host: &impl Host, index: u32) -> Result<(), Faul
             return Err(contended());
         }
     }
-    drop_index(host, index).await
-}
-
-/// Drops a deleted index here. The caller knows that no shard serves it.
-///
-/// # Errors
-/// When this replica no longer leads.
-pub(crate) async fn drop_index(host: &impl Host, index: u32) -> Result<(), Fault> {
     propose_task(host, Task::Drop(index)).await.map(drop)
 }
 

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use borough_proto::NodeId;
 use borough_proto::exchange::costly::in_place;
-use borough_proto::format::Feature;
 use borough_proto::http_api::TIME_AHEAD_MS_MAX;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
@@ -201,9 +200,6 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
         }
         // A close is proposed even if it changes nothing, which proves that the node with this map leads.
         Some((_, Kind::Resolve(_) | Kind::CloseDeleted(_))) => Ok(None),
-        Some((_, Kind::RepairTime(_))) if !host.map().has(Feature::TimeRepair) => {
-            Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"))
-        }
         Some((_, Kind::RepairTime(step)))
             if step.time_ms.abs_diff(crate::clock::now_ms()) > TIME_AHEAD_MS_MAX =>
         {

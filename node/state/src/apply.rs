@@ -30,7 +30,6 @@ use self::plan::{Plan, Step};
 use self::refusal::Stop;
 use crate::changes::Rules;
 use crate::dedup::KeyUse;
-use crate::dedup::retention::TrimmedKeys;
 use crate::dedup::sessions::Lookup;
 use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
@@ -57,9 +56,9 @@ pub struct Apply<'v, V: View + ?Sized> {
 pub struct Memory {
     /// `None` in the default, which the node makes for each batch and which must therefore not allocate.
     shard: Option<ShardState>,
-    /// What the last batch did to idempotency records to make room.
+    /// How many documents the last batch has removed from idempotency records to make room.
     #[doc(hidden)]
-    pub trimmed_keys: TrimmedKeys,
+    pub bodies_dropped: u64,
     /// How many expired documents the last batch has removed.
     #[doc(hidden)]
     pub expired: u64,
@@ -277,8 +276,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let changes = overlay.into_changes();
         let touched =
             changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
-        let BatchState { swept, expired, trimmed_keys, recorded, events, .. } = batch;
-        let memory = Memory { shard: Some(shard), trimmed_keys, expired, recorded };
+        let BatchState { swept, expired, bodies_dropped, recorded, events, .. } = batch;
+        let memory = Memory { shard: Some(shard), bodies_dropped, expired, recorded };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
     }
 

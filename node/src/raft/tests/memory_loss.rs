@@ -155,9 +155,7 @@ fn a_removal_that_was_interrupted_is_finished_by_the_next_start() {
 fn a_follower_that_opens_assumes_a_promise_only_once_its_directory_has_had_leases() {
     runtime().block_on(boxed(async {
         let dir = tempfile::tempdir().unwrap();
-        let mut current = map(5, Some(REPLICA)).wire().clone();
-        current.format = borough_proto::format::V4;
-        let current = ClusterMap::try_from(current).unwrap();
+        let current = map(5, Some(REPLICA));
         for (lease_reads, expected) in [(false, false), (false, false), (true, true), (false, true)] {
             let mut config = config(dir.path(), EngineKind::Sled, &[]);
             config.raft.lease_reads = lease_reads;

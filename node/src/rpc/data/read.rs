@@ -126,24 +126,6 @@ impl Reading<'_> {
                 return Err(Fault::new(code, detail));
             }
         }
-        // Such a caller takes a word index for one of strings.
-        if let Some(index) = map.index(scan.index).filter(|index| index.has_words())
-            && scan.select.as_ref().is_none_or(|select| select.words.is_none())
-        {
-            let detail = format!("index {} is a word index; upgrade this router or client", index.name);
-            return Err(Fault::new(FaultCode::OutdatedNode, detail));
-        }
-        // The caller does not see these options in its map, and has planned the wrong range.
-        if let Some(index) = map.index(scan.index).filter(|index| !index.has_plain_fields())
-            && scan.select.is_none()
-            && scan.ranges.is_empty()
-        {
-            let detail = format!(
-                "index {} has an array or descending field; upgrade this router or client to query it",
-                index.name
-            );
-            return Err(Fault::new(FaultCode::OutdatedNode, detail));
-        }
         if scan.select.is_none() && (scan.index == 0 || scan.count) {
             let wait = self.barrier(scan.freshness).await?;
             let counting = shard.index_scan(&scan, read_time(shard), wait);

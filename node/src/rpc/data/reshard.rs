@@ -33,7 +33,7 @@ pub(super) fn participants(answer: &Answer) -> impl Iterator<Item = u32> {
 
 /// Keeps a session that has seen the target of a late commit from reading a replica of its source.
 ///
-/// Released routers and clients notice that their map is outdated only if a token names a higher shard id than the map
+/// Routers and clients notice that their map is outdated only if a token names a higher shard id than the map
 /// has. That fails when a split commits after one that began later. The token therefore also gets the source, at an
 /// index that no replica reaches, so that only a node that forwards the read can answer it.
 pub(super) fn name_late_sources(map: &wire::ClusterMap, shard: u32, served: &mut Served) {

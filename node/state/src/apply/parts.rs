@@ -12,7 +12,6 @@ use bytes::Bytes;
 use super::budget::WorkBudget;
 use super::plan::Plan;
 use crate::changes::Rules;
-use crate::dedup::retention::TrimmedKeys;
 use crate::dedup::sessions::Sessions;
 use crate::documents::quota::UnitGrowth;
 use crate::documents::size::{PARTITIONS_STEP_BYTES, Sizes};
@@ -55,7 +54,8 @@ impl ShardState {
 pub(crate) struct BatchState {
     pub swept: Swept,
     pub expired: u64,
-    pub trimmed_keys: TrimmedKeys,
+    /// Documents removed from idempotency records that stay.
+    pub bodies_dropped: u64,
     pub recorded: BTreeSet<u32>,
     pub events: Vec<Event>,
     /// The batch is never written: see [`begin_trial`](super::begin_trial).

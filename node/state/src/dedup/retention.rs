@@ -40,16 +40,6 @@ pub struct KeyLimits {
     pub age_min: Option<Duration>,
 }
 
-/// What sweeps did to idempotency records to make room.
-#[derive(Debug, Default)]
-#[doc(hidden)]
-pub struct TrimmedKeys {
-    /// The stamp of the last evicted record.
-    pub evicted_ms: u64,
-    /// Documents removed from records that stay.
-    pub bodies_dropped: u64,
-}
-
 impl KeyLimits {
     /// Evicts the oldest records above `bytes_max`.
     pub fn evicting(bytes_max: u64) -> Self {
@@ -173,7 +163,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     self.batch.swept.keys_aged += 1;
                 } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
                     self.batch.swept.keys_evicted += 1;
-                    self.batch.trimmed_keys.evicted_ms = stamp_ms;
                     if self.header.has(Feature::ProtectedKeys) {
                         self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
                     }
@@ -212,7 +201,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 let mut record = self.remove_key(age, key.clone())?;
                 record.drop_body();
                 self.store_key(key, &record)?;
-                self.batch.trimmed_keys.bodies_dropped += 1;
+                self.batch.bodies_dropped += 1;
             }
         }
         Ok(done(&self.header))
