@@ -91,7 +91,6 @@ async fn prepare_revocation(node: &Node, revoked: &mut wire::RevokedCertificate)
     }
     let key = revoked.key_sha256.clone();
     let rule = "give every node another certificate first, or pass --force to cut these off";
-    // Callers before release 0.6 look for these words.
     let obstacles =
         obstacles(node, |reply| (reply.key_sha256 == key).then_some("uses this certificate")).await;
     let is_in_use = obstacles.iter().any(|obstacle| obstacle.problem.is_some());

@@ -299,7 +299,7 @@ impl Served {
     fn into_reply(mut self, node: &Node, call: u64) -> wire::DataReply {
         if let Answer::Fault(fault) = &mut self.answer {
             metrics::counter!(FAULTS).increment(1);
-            // Released callers would not retry a code that they do not know.
+            // Callers of release 0.7 would not retry a code that they do not know.
             if fault.code() == FaultCode::Sealed {
                 fault.set_code(FaultCode::NotFresh);
             }

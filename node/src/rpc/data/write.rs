@@ -110,10 +110,6 @@ async fn find_obstacles(
     op: &mut wire::Op,
     deadline: Instant,
 ) -> Result<(), Fault> {
-    // An older replica would apply it as a plain deletion (I5).
-    if !map.has(format::Feature::DeletionInSteps) {
-        return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
-    }
     if !op.in_steps().is_some_and(|steps| steps.check) {
         return Ok(());
     }
@@ -295,7 +291,7 @@ mod tests {
         let map = |epoch: u64, ids: &[u32]| {
             let map = wire::ClusterMap {
                 epoch,
-                format: format::V4,
+                format: format::V7,
                 shards: vec![wire::ShardInfo { last: u64::MAX, ..Default::default() }],
                 collections: ids.iter().map(info).collect(),
                 next_collection: 3,
@@ -371,7 +367,7 @@ mod tests {
         leader.propose(&mut define, background_deadline()).await.unwrap();
         let map = wire::ClusterMap {
             epoch: 1,
-            format: format::V4,
+            format: format::V7,
             collections: vec![wire::CollectionInfo { id: 1, ..Default::default() }],
             next_collection: 3,
             ..Default::default()

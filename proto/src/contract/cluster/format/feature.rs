@@ -12,10 +12,6 @@ pub enum Feature {
     Queries,
     /// `LIKE`, `ILIKE`, `IS`, `TIMESTAMP`, and paths that start with a dot.
     ExtendedQueries,
-    /// Nodes aggregate or sort the matches of a query.
-    Aggregates,
-    /// Shards count the documents of a collection or an index.
-    Counts,
     /// Numbers of more than 40 digits are compared exactly.
     LongNumbers,
     /// A test of `id` or `sort` finds a number by its text, and the reverse.
@@ -30,12 +26,6 @@ pub enum Feature {
     DottedI,
     /// A write is refused if one of its paths would be misread for lack of a leading dot.
     PathChecks,
-    /// Transactions of more than [`BATCH_ITEMS_MAX`](crate::limits::BATCH_ITEMS_MAX) operations.
-    LargeTransactions,
-    /// A write is refused once it has used up its budget of work.
-    WorkBudget,
-    /// One document can be deleted with a cascade of any size.
-    DeletionInSteps,
     /// A reference's refusal names the missing target or the document at fault.
     NamedCulprits,
     /// A cascade deletes no document whose array also names a target that stays.
@@ -44,8 +34,6 @@ pub enum Feature {
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
     ProtectedKeys,
-    /// A generated id is chosen in the shard of the request's idempotency key.
-    ColocatedIds,
     /// A session omits the documents that a reply does not show, and keeps more replies in its pages.
     CompactSessions,
     /// An idempotency key lists the collections that it wrote to, so that a restore can undo it with them.
@@ -77,8 +65,6 @@ pub enum Feature {
     Words,
     /// The tokenizer that normalises text, and the rebuild of word indexes with it.
     NormalizedWords,
-    /// An aggregate can group by the elements of an array.
-    ElementGroups,
     /// Secondary indexes, and the definitions that shards keep of them.
     Indexes,
     /// A new index that ignores case does so in all alphabets, and also ignores how a letter is composed.
@@ -123,12 +109,6 @@ pub enum Feature {
     JobTimes,
     /// Delivery holds back a job that a transaction has locked, and cancels one whose document has expired.
     JobChecks,
-    /// A worker can give back an event without using up an attempt.
-    Unstarted,
-    /// A dead letter omits `id` and `sort` if an index would refuse them.
-    KeylessDeadLetters,
-    /// Dead letters can be queued again.
-    Redrive,
     /// A subscription can keep its events however long it has no workers.
     KeptWhenIdle,
     /// Apply refuses a write that gives a delayed job an unreadable time.
@@ -193,34 +173,23 @@ pub enum Feature {
     StartSmall,
     /// The number of replicas can be changed, and the meta group grows with it.
     SetReplicas,
-    /// A node can be removed although its shards are left with fewer replicas.
-    ForcedRemoval,
     /// A shard that has lost its quorum for good can be revived in the running cluster.
     Revival,
     /// The cluster has one storage engine, which new nodes adopt and a conversion changes.
     ClusterEngine,
-    /// On fjall, each replica has files of its own.
-    ReplicaTrees,
-    /// A leader that holds a lease reads without asking its followers.
-    LeaseReads,
-    /// Replicas are compared by a summed hash, at markers that an operator can also ask for.
-    SummedHashes,
     /// A shard's time can be set back, and the jobs that it made due too early wait again.
     TimeRepair,
     /// A time repair also sets back the tokens that were created at a future time.
     TokenTimeRepair,
     /// Apply stores an explanation as a code and its arguments, instead of a sentence.
     CodedHints,
-    /// On fjall, a replica's copy is written straight into tables. Earlier releases would shrink such a table wrongly.
-    IngestedSnapshots,
 }
 
 impl Feature {
     /// The data format that introduced it. Replicas of different releases must agree on this, so it never changes (I5).
     pub const fn format(self) -> u32 {
         match self {
-            Self::Counts
-            | Self::Indexes
+            Self::Indexes
             | Self::Changes
             | Self::Subscriptions
             | Self::Backups
@@ -228,7 +197,6 @@ impl Feature {
             | Self::Resharding => V2,
             Self::Queries
             | Self::ProtectedKeys
-            | Self::ColocatedIds
             | Self::CompactSessions
             | Self::Incarnations
             | Self::OptionPatches
@@ -240,22 +208,17 @@ impl Feature {
             | Self::Consumers
             | Self::MergedBacklogs
             | Self::Delays
-            | Self::KeylessDeadLetters
-            | Self::Redrive
             | Self::BacklogBackups
             | Self::Standby
             | Self::SetReplicas => V3,
             Self::ExtendedQueries
-            | Self::Aggregates
             | Self::LongNumbers
-            | Self::LargeTransactions
             | Self::ConfirmedChanges
             | Self::Rules
             | Self::ExtendedIndexes
             | Self::BuildRounds
             | Self::JobTimes
             | Self::JobChecks
-            | Self::Unstarted
             | Self::Erasure
             | Self::Purge
             | Self::PreviousCut
@@ -264,35 +227,27 @@ impl Feature {
             | Self::NarrowRights
             | Self::Revocation
             | Self::StartSmall
-            | Self::ClusterEngine
-            | Self::ReplicaTrees
-            | Self::LeaseReads
-            | Self::SummedHashes => V4,
+            | Self::ClusterEngine => V4,
             Self::NumericKeys
             | Self::NumericZones
             | Self::DottedI
             | Self::PathChecks
-            | Self::WorkBudget
             | Self::NamedBuilds
             | Self::VersionedDefinitions
             | Self::SingleUseInvitations
-            | Self::ForcedRemoval
             | Self::TimeRepair => V5,
             Self::KeptWhenIdle
             | Self::SeparateExpiry
             | Self::CodedHints
             | Self::IdOrder
-            | Self::IngestedSnapshots
             | Self::LocalSplits
             | Self::NullRows
             | Self::References
             | Self::Words
-            | Self::ElementGroups
             | Self::TokenTimeRepair => V6,
             Self::NormalizedWords
             | Self::LastingReferences
             | Self::ReferenceArrays
-            | Self::DeletionInSteps
             | Self::NamedCulprits
             | Self::ChainGaps
             | Self::ConcurrentSplits
