@@ -13,7 +13,6 @@ use crate::{ClusterMap, wire};
 
 #[doc(hidden)]
 pub use feature::Feature;
-pub(crate) use feature::GAINS;
 
 /// The newest format that this build supports.
 pub const CURRENT: u32 = V8;

@@ -35,8 +35,7 @@ pub(super) fn connectivity(report: &mut Report, found: &Diagnostics, nodes: &[No
     }
     report.check("connectivity");
     for id in found.unreachable.iter().filter(|&&id| !is_silent(nodes, id)) {
-        let problem =
-            format!("node {id} was not checked: the router cannot reach it, or it runs an older version");
+        let problem = format!("node {id} was not checked: the router cannot reach it");
         report.add(Warning, problem, "check the node's process and the network between it and the router");
     }
 }
@@ -57,31 +56,28 @@ pub(super) fn versions(report: &mut Report, found: &Diagnostics, nodes: &[NodeSt
             "finish the upgrade; `borough cluster status` shows each node's version",
         );
     }
-    data_format(report, found.data_format);
+    if let Some(found) = found.data_format {
+        data_format(report, found);
+    }
 }
 
 /// The previous format is only a warning: a cluster stays at it on purpose for as long as a rollback must be possible.
-fn data_format(report: &mut Report, found: Option<u32>) {
+fn data_format(report: &mut Report, found: u32) {
     report.check("data format");
-    let state = match found {
-        Some(format::CURRENT..) => return,
-        Some(found @ ..format::OLDEST) => {
-            let problem =
-                format!("the cluster has data format {found}, and serves no data until that has risen");
-            return report.add(Error, problem, format::RISE_REMEDY);
-        }
-        Some(found) => format!("the cluster has data format {found}"),
-        None => "the router is too old to report the data format".to_owned(),
-    };
-    let missing = format::GAINS.iter().filter(|(format, _)| found < Some(*format));
-    let missing =
-        missing.map(|(format, gains)| format!("these stay off until format {format}: {}", gains.join(", ")));
-    let problem = format!("{state}; {}", Vec::from_iter(missing).join("; "));
-    let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
-    report.add(Warning, problem, fix);
+    if found < format::OLDEST {
+        let problem = format!("the cluster has data format {found}, and serves no data until that has risen");
+        report.add(Error, problem, format::RISE_REMEDY);
+    } else if found < format::CURRENT {
+        let problem = format!(
+            "the cluster has data format {found}, so the features and fixes of format {} are off",
+            format::CURRENT
+        );
+        let fix = "upgrade all nodes, routers and backup jobs, then run `borough cluster upgrade`; after that nodes cannot be rolled back";
+        report.add(Warning, problem, fix);
+    }
 }
 
-/// Processes of older releases do not report their builds. If none does, there is no such check.
+/// If no process reports its build, there is no such check.
 pub(super) fn builds(report: &mut Report, found: &Diagnostics) {
     let nodes = found.nodes.iter().map(|node| (format!("node {}", node.id), node.build));
     let mut names_by_flaws = BTreeMap::<_, Vec<String>>::new();

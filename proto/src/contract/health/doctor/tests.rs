@@ -231,7 +231,6 @@ fn each_fault_gives_exactly_its_finding() {
         ("/status/operations/0/startedMs", json!(0), "operations", Warning),
         ("/found/dataFormat", json!(6), "data format", Error),
         ("/found/dataFormat", json!(7), "data format", Warning),
-        ("/found/dataFormat", json!(null), "data format", Warning),
         ("/found/unreachable", json!([2]), "connectivity", Warning),
         ("/found/nodes/0/diskFull", json!(true), "disks", Error),
         ("/found/nodes/0/diskFullInSeconds", json!(80_000), "disks", Warning),
