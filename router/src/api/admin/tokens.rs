@@ -92,7 +92,7 @@ pub async fn revoke(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     check_unversioned(&call.head.headers)?;
     reauthorize(call).await?;
-    if !call.map().await?.security().tokens.iter().any(|token| token.name == name) {
+    if !call.map_of_any_format().await?.security().tokens.iter().any(|token| token.name == name) {
         not_in_file(call, name)?;
         check_token_name(name).map_err(|rule| Refusal::new(ProblemType::BadId, rule).field("name"))?;
         // An unknown name may be a token given by mistake, so it is not repeated or sent to a node.
