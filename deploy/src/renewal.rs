@@ -116,7 +116,7 @@ async fn ask_one(
 /// Before a command connects to `nodes` with the certificate in `dir`: takes its renewal, if one is due.
 pub async fn take(dir: Option<&Path>, nodes: &[String]) {
     let Some(dir) = dir else { return };
-    let role = ClusterTls::role_in(dir);
+    let role = ClusterTls::role_in(dir).name();
     let Some(held) = Held::read(dir, role) else { return };
     recorder::note_takes_renewals();
     let copy = path_of_copy(role);

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::conditions::certificate::{DAY_MS, WARNING_MS};
-use borough_proto::tls::{BACKUP_ROLE, Certificate, Role};
+use borough_proto::tls::{Certificate, Role};
 use borough_proto::token::Digest;
 use borough_proto::{ClusterMap, NodeId, diagnostics, wire};
 use prost::Message as _;
@@ -74,12 +74,12 @@ pub(crate) struct Register {
 
 /// The roles whose holders fetch their renewals.
 pub(crate) fn caller_roles() -> [&'static str; 2] {
-    [Role::Admin.name(), BACKUP_ROLE]
+    [Role::Admin.name(), Role::Backup.name()]
 }
 
 fn caller_role(certificate: &Certificate) -> Option<&'static str> {
-    let roles = certificate.role_names();
-    caller_roles().into_iter().find(|&role| roles == [role])
+    let [only] = certificate.roles()[..] else { return None };
+    caller_roles().into_iter().find(|&role| role == only.name())
 }
 
 fn start_of_day(time_ms: u64) -> u64 {

@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use borough_proto::conditions::certificate::CA_NAME;
-use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
+use borough_proto::tls::{Certificate, Role, key_digest, parse_pem};
 use borough_proto::{reload, token};
 use data_encoding::HEXLOWER;
 use rcgen::{
@@ -105,27 +105,11 @@ pub fn issue(
     days: u32,
     force: bool,
 ) -> Result<Vec<PathBuf>> {
-    issue_as(dir, role.name(), name, hosts, days, force)
-}
-
-/// Writes `backup.crt` and `backup.key`.
-pub fn issue_backup(dir: &Path, days: u32, force: bool) -> Result<Vec<PathBuf>> {
-    issue_as(dir, BACKUP_ROLE, BACKUP_ROLE, &[], days, force)
-}
-
-fn issue_as(
-    dir: &Path,
-    role: &str,
-    name: &str,
-    hosts: &[String],
-    days: u32,
-    force: bool,
-) -> Result<Vec<PathBuf>> {
     // A renewal keeps the names that clients connect to.
     let previous = read_certificates(&dir.join(format!("{name}.crt"))).unwrap_or_default();
     let hosts = previous.first().filter(|_| hosts.is_empty()).map_or(hosts, |previous| &previous.names);
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?;
-    write_pair(dir, name, &sign(dir, role, name, hosts, days, &key)?, &key, force)
+    write_pair(dir, name, &sign(dir, role.name(), name, hosts, days, &key)?, &key, force)
 }
 
 /// The PEM of a certificate for the node at `host` with further `names`, and that of its new key. It writes nothing.

@@ -36,7 +36,9 @@ pub async fn run(command: CertCommand) -> Result<()> {
         CertCommand::Node(args) => issue(&args.issue, Role::Node, "node", &args.hosts),
         CertCommand::Router(args) => issue(&args.issue, Role::Router, "router", &args.hosts),
         CertCommand::Admin(args) => issue(&args, Role::Admin, "admin", &[]),
-        CertCommand::Backup(args) => ca::issue_backup(&args.files.dir, args.days, args.files.force),
+        CertCommand::Backup(args) => {
+            ca::issue(&args.files.dir, Role::Backup, "backup", &[], args.days, args.files.force)
+        }
         CertCommand::Client { name, issue: args } => {
             ensure!(
                 is_label(&name) && name.len() <= 48,

@@ -151,7 +151,7 @@ impl Acceptor {
             }
         };
         let certificate = Certificate::parse(tls.get_ref().1.peer_certificates()?.first()?);
-        let Some(certificate) = certificate.filter(|certificate| !certificate.role_names().is_empty()) else {
+        let Some(certificate) = certificate.filter(|certificate| !certificate.roles().is_empty()) else {
             let reason =
                 format!("the certificate of {} names no role such as node.borough.internal", addr.ip());
             return Some(self.refuse(tls, addr, Trust::Refused, reason));

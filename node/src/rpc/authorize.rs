@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use borough_proto::exchange::cause::Cause;
 use borough_proto::exchange::channel::USER_AGENT;
-use borough_proto::tls::{BACKUP_ROLE, Role};
+use borough_proto::tls::Role;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http_body_util::{BodyStream, StreamBody};
@@ -28,7 +28,7 @@ pub enum Trust {
     Plain,
     Certified {
         subject: String,
-        /// Empty for the role `backup`. A certificate without any role is refused.
+        /// A certificate without any role is refused.
         roles: Vec<Role>,
     },
     /// Every call but `Renewals.Fetch` fails with this reason.
@@ -60,11 +60,17 @@ impl Peer {
             // Its caller's certificate may have expired.
             _ if path == "/borough.v1.Renewals/Fetch" => Ok(()),
             Trust::Plain => Ok(()),
-            Trust::Certified { roles, .. } if roles.iter().any(|&role| may_call(role, path)) => Ok(()),
-            Trust::Certified { roles, .. } if roles.is_empty() && backup_may_call(path) => Ok(()),
+            // The role `backup` counts only alone.
+            Trust::Certified { roles, .. }
+                if roles
+                    .iter()
+                    .any(|&role| may_call(role, path) && (role != Role::Backup || roles.len() == 1)) =>
+            {
+                Ok(())
+            }
             Trust::Certified { subject, .. } => {
                 let allowed = Role::ALL.into_iter().filter(|&role| may_call(role, path)).map(Role::name);
-                let allowed: Vec<_> = allowed.chain(backup_may_call(path).then_some(BACKUP_ROLE)).collect();
+                let allowed: Vec<_> = allowed.collect();
                 Err(Status::permission_denied(format!(
                     "the role of certificate {subject:?} may not call {path}; that needs the role {}",
                     allowed.join(" or ")
@@ -79,12 +85,15 @@ impl Peer {
 /// A method that is not listed is for nodes only.
 fn may_call(role: Role, path: &str) -> bool {
     let others: &[Role] = match path.strip_prefix("/borough.v1.").unwrap_or_default() {
-        "Cluster/Watch" | "Changes/Call" => &[Role::Router, Role::Client, Role::Admin],
+        "Cluster/Watch" => &[Role::Router, Role::Client, Role::Admin, Role::Backup],
+        "Cluster/Status" => &[Role::Router, Role::Admin, Role::Backup],
+        // It also restores, so its service checks each request.
+        "Backup/Call" => &[Role::Admin, Role::Backup],
+        "Changes/Call" => &[Role::Router, Role::Client, Role::Admin],
         "Traffic/Diagnose" | "Traffic/HotKeys" | "Traffic/ClaimRefresh" => &[Role::Router],
         "Events/List" | "Markers/Append" => &[Role::Router],
         "Data/Exchange" => &[Role::Router, Role::Client],
-        "Cluster/Status"
-        | "Cluster/Operate"
+        "Cluster/Operate"
         | "Cluster/ChangeIndex"
         | "Cluster/ChangeDefinitions"
         | "Cluster/RecordChanges"
@@ -93,15 +102,10 @@ fn may_call(role: Role, path: &str) -> bool {
         | "Revivals/Revive"
         | "Access/Change" => &[Role::Router, Role::Admin],
         "Subscriptions/Change" | "Subscriptions/Wait" => &[Role::Router],
-        "Cluster/Init" | "Backup/Call" | "Certificates/Renew" => &[Role::Admin],
+        "Cluster/Init" | "Certificates/Renew" => &[Role::Admin],
         _ => &[],
     };
     role == Role::Node || others.contains(&role)
-}
-
-/// `Backup/Call` also restores, so its service checks each request.
-fn backup_may_call(path: &str) -> bool {
-    matches!(path.strip_prefix("/borough.v1."), Some("Cluster/Watch" | "Cluster/Status" | "Backup/Call"))
 }
 
 /// Wraps the node's services.
@@ -162,7 +166,7 @@ mod tests {
 
     #[test]
     fn of_all_methods_the_backup_role_may_call_four() {
-        let trust = Trust::Certified { subject: String::new(), roles: Vec::new() };
+        let trust = Trust::Certified { subject: String::new(), roles: vec![Role::Backup] };
         let peer = Peer { addr: SocketAddr::from(([127, 0, 0, 1], 1)), trust };
         let (mut allowed, mut service) = (Vec::new(), String::new());
         for file in
@@ -189,7 +193,7 @@ mod tests {
         let certified = |roles: &[Role]| Trust::Certified { subject: String::new(), roles: roles.to_vec() };
         assert!(may_vouch(certified(&[Role::Router, Role::Node])));
         assert!(!may_vouch(certified(&[Role::Router, Role::Client, Role::Admin])));
-        assert!(!may_vouch(certified(&[])));
+        assert!(!may_vouch(certified(&[Role::Backup])));
         assert!(!may_vouch(Trust::Refused(String::new())));
     }
 }

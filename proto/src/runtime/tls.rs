@@ -19,7 +19,7 @@ pub mod renewal;
 mod stream;
 
 pub use certificate::{Certificate, key_digest, parse_pem};
-pub use credentials::{Credentials, Loaded, TlsError, verify, verify_as};
+pub use credentials::{Credentials, Loaded, TlsError, verify};
 pub use dial::ClusterTls;
 pub use stream::Stream;
 
@@ -41,9 +41,6 @@ pub fn is_reachable(listen: SocketAddr) -> bool {
     !listen.ip().to_canonical().is_loopback()
 }
 
-/// The name of the role that only takes backups. [`Role`] is exhaustive, so it has no variant for it.
-pub const BACKUP_ROLE: &str = "backup";
-
 /// What the holder of a certificate is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
@@ -53,10 +50,12 @@ pub enum Role {
     Admin,
     /// An application in direct mode.
     Client,
+    /// A job that only takes backups.
+    Backup,
 }
 
 impl Role {
-    pub const ALL: [Self; 4] = [Self::Node, Self::Router, Self::Admin, Self::Client];
+    pub const ALL: [Self; 5] = [Self::Node, Self::Router, Self::Admin, Self::Client, Self::Backup];
     pub const DOMAIN: &str = ".borough.internal";
 
     /// The subject alternative name that proves the role.
@@ -66,6 +65,7 @@ impl Role {
             Self::Router => "router.borough.internal",
             Self::Admin => "admin.borough.internal",
             Self::Client => "client.borough.internal",
+            Self::Backup => "backup.borough.internal",
         }
     }
 
@@ -104,11 +104,7 @@ pub struct ClusterTlsConfig {
 impl ClusterTlsConfig {
     /// The files that `borough cert` writes to `dir` for `role`.
     pub fn in_dir(dir: &Path, role: Role) -> Self {
-        Self::named(dir, role.name())
-    }
-
-    fn named(dir: &Path, name: &str) -> Self {
-        let file = |extension| dir.join(name).with_extension(extension);
+        let file = |extension| dir.join(role.name()).with_extension(extension);
         Self { mode: Mode::Require, ca: dir.join("ca.crt"), cert: file("crt"), key: file("key") }
     }
 

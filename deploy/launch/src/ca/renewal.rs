@@ -35,7 +35,7 @@ pub fn sign(dir: &Path, old: &Certificate, now_ms: u64, lasts_ms: u64) -> Result
         now_ms <= ca.not_after_ms,
         "the CA's certificate has expired; if the clock is right, run `borough cert ca --renew`"
     );
-    let role = *old.role_names().first().context("it has no role")?;
+    let role = old.roles().first().context("it has no role")?.name();
     let time = |ms: u64| UNIX_EPOCH + Duration::from_millis(ms);
     let mut params = params(&old.subject, old.names.clone(), 0)?;
     params.not_before = time(old.not_before_ms).into();

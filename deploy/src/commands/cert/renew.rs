@@ -15,7 +15,7 @@ use borough_launch::{ca, git};
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
 use borough_proto::tls::renewal::RENEWAL_MS;
-use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, Role};
+use borough_proto::tls::{Certificate, ClusterTls, Role};
 use borough_proto::token::now_ms;
 use borough_proto::wire::{self, certificates_client::CertificatesClient};
 use futures::future::select_ok;
@@ -83,7 +83,8 @@ async fn deliver(
     cas: &[Certificate],
 ) -> Result<wire::RenewReply> {
     call(addr, dir, &[renewals, cas].concat()).await?;
-    for held in [Role::Admin.name(), BACKUP_ROLE].into_iter().filter_map(|name| Held::read(dir, name)) {
+    for held in [Role::Admin.name(), Role::Backup.name()].into_iter().filter_map(|name| Held::read(dir, name))
+    {
         for renewal in renewals {
             held.adopt(renewal);
         }
@@ -98,8 +99,7 @@ async fn deliver(
 
 /// The admin certificate in `dir`. If it has expired, it is renewed in memory, because the nodes would refuse it.
 fn usable_admin(dir: &Path) -> Result<Held> {
-    let role = Role::Admin.name();
-    let admin = Held::read(dir, role).filter(|_| ClusterTls::role_in(dir) == role);
+    let admin = Held::read(dir, Role::Admin.name()).filter(|_| ClusterTls::role_in(dir) == Role::Admin);
     let admin = admin.with_context(|| {
         format!("{} lacks an admin.crt and admin.key from `borough cert admin`", dir.display())
     })?;

@@ -11,7 +11,7 @@ use borough_launch::init::INIT_TIMEOUT;
 use borough_proto::exchange::cause::Cause;
 use borough_proto::exchange::channel::cluster_client;
 use borough_proto::http_api::format_time;
-use borough_proto::tls::{ClusterTlsConfig, Role, key_digest, verify_as};
+use borough_proto::tls::{ClusterTlsConfig, Role, key_digest, verify};
 use borough_proto::token::now_ms;
 use borough_proto::wire::access_client::AccessClient;
 use borough_proto::wire::security_change::Action;
@@ -54,11 +54,11 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
     let chain = read_certificates(file)?;
     let leaf = chain.first().context("the file has no certificate")?;
     ensure!(
-        chain.iter().skip(1).all(|issuer| issuer.role_names().is_empty()),
+        chain.iter().skip(1).all(|issuer| issuer.roles().is_empty()),
         "{} has more certificates than one and its issuers; revoke one at a time",
         file.display()
     );
-    let role = leaf.role_names().first().copied().with_context(|| {
+    let role = leaf.roles().first().copied().with_context(|| {
         format!("{} has no role, so nodes refuse it already; a CA can only be replaced", file.display())
     })?;
     let key = key_digest(&leaf.der);
@@ -80,7 +80,7 @@ async fn revoke(file: &Path, force: bool, node: &str, dir: &Path) -> Result<()> 
         let cas = read_certificates(&dir.join("ca.crt"))?;
         // Renewals may have kept the key of an expired certificate valid.
         if !(leaf.is_from_borough() && cas.iter().any(|ca| leaf.is_signed_by(ca))) {
-            verify_as(&chain, &cas, role).map_err(|why| {
+            verify(&chain, &cas, role).map_err(|why| {
                 let why = format!(
                     "this cluster does not accept {}: {why}; --force revokes it anyway",
                     file.display()

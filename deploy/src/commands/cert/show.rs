@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, ensure};
 use borough_launch::ca::read_certificates;
 use borough_proto::http_api::format_time;
-use borough_proto::tls::{Certificate, Credentials, verify_as};
+use borough_proto::tls::{Certificate, Credentials, Role, verify};
 use borough_proto::token::now_ms;
 
 use crate::exit::print;
@@ -31,7 +31,7 @@ fn describe(certificate: &Certificate) -> String {
     format!(
         "  subject: {}\n  role:    {}\n  names:   {}\n  issuer:  {}\n  expires: {} ({} days left)\n",
         certificate.subject,
-        or_none(certificate.role_names().join(", ")),
+        or_none(certificate.roles().into_iter().map(Role::name).collect::<Vec<_>>().join(", ")),
         or_none(certificate.names.join(", ")),
         certificate.issuer,
         format_time(certificate.not_after_ms),
@@ -47,8 +47,8 @@ fn check(path: &Path, chain: &[Certificate]) -> Result<()> {
     if File::open(&key).is_ok() {
         Credentials::rest(path, &key)?;
     }
-    for role in leaf.role_names().into_iter().filter(|_| ca.exists()) {
-        verify_as(chain, &read_certificates(&ca)?, role).map_err(anyhow::Error::msg)?;
+    for role in leaf.roles().into_iter().filter(|_| ca.exists()) {
+        verify(chain, &read_certificates(&ca)?, role).map_err(anyhow::Error::msg)?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result, anyhow};
 use borough_launch::ca;
 use borough_proto::conditions::certificate::DAY_MS;
 use borough_proto::http_api::format_time;
-use borough_proto::tls::{BACKUP_ROLE, Certificate, Role, key_digest, parse_pem};
+use borough_proto::tls::{Certificate, Role, key_digest, parse_pem};
 use borough_proto::token::{Digest, now_ms};
 use borough_proto::{ClusterMap, wire};
 use data_encoding::HEXLOWER;
@@ -125,7 +125,7 @@ impl Certs {
             ca::issue(&self.0, Role::Admin, Role::Admin.name(), &[], CERTIFICATE_DAYS, true)?;
         }
         if !self.file("backup.crt").exists() {
-            ca::issue_backup(&self.0, CERTIFICATE_DAYS, true)?;
+            ca::issue(&self.0, Role::Backup, "backup", &[], CERTIFICATE_DAYS, true)?;
         }
         Ok(())
     }
@@ -176,7 +176,7 @@ impl Certs {
         let old = self.recorded().unwrap_or_default();
         let mut gone: BTreeSet<String> = self.invited().into_iter().collect();
         gone.retain(|host| !has_host(&nodes, host) && (old.knows(host) || has_left(host)));
-        let revoked = [Role::Admin.name(), BACKUP_ROLE]
+        let revoked = [Role::Admin.name(), Role::Backup.name()]
             .into_iter()
             .flat_map(|role| self.keys_of(role))
             .filter(|key| {
@@ -280,7 +280,7 @@ impl Certs {
     pub fn renew_roles(&self, renewal: &mut Invitation, days: u32) -> Result<()> {
         let days = days.max(CERTIFICATE_DAYS);
         renewal.admin_cert = self.renew_role(Role::Admin.name(), days)?;
-        renewal.backup_cert = self.renew_role(BACKUP_ROLE, days)?;
+        renewal.backup_cert = self.renew_role(Role::Backup.name(), days)?;
         Ok(())
     }
 
@@ -373,20 +373,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let certs = Certs(dir.path().join("certs"));
         certs.found().unwrap();
-        let read = || Held::read(&certs.0, BACKUP_ROLE).unwrap().current();
+        let read = || Held::read(&certs.0, Role::Backup.name()).unwrap().current();
         let old = read();
-        assert!(certs.renew_role(BACKUP_ROLE, 700).unwrap().is_some());
+        assert!(certs.renew_role(Role::Backup.name(), 700).unwrap().is_some());
         assert!(read().extends(&old) && read().not_before_ms == old.not_before_ms);
 
         let revoked =
             wire::RevokedCertificate { key_sha256: old.key().to_vec().into(), ..Default::default() };
         certs.record(Vec::new(), 1, &[revoked], |_| false).unwrap();
         certs.record(Vec::new(), 1, &[], |_| false).unwrap();
-        assert_eq!(certs.renew_role(BACKUP_ROLE, 800).unwrap(), None);
+        assert_eq!(certs.renew_role(Role::Backup.name(), 800).unwrap(), None);
 
         for (days, is_renewed) in [(7, false), (365, true)] {
-            ca::issue_backup(&certs.0, days, true).unwrap();
-            assert_eq!(certs.renew_role(BACKUP_ROLE, 800).unwrap().is_some(), is_renewed);
+            ca::issue(&certs.0, Role::Backup, "backup", &[], days, true).unwrap();
+            assert_eq!(certs.renew_role(Role::Backup.name(), 800).unwrap().is_some(), is_renewed);
         }
     }
 
@@ -395,7 +395,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let certs = Certs(dir.path().join("certs"));
         certs.found().unwrap();
-        for role in [Role::Admin.name(), BACKUP_ROLE] {
+        for role in [Role::Admin.name(), Role::Backup.name()] {
             let path = certs.file(&format!("{role}.crt"));
             let read = || Held::read(&certs.0, role).unwrap().current();
             let key = read().key();

@@ -21,7 +21,7 @@ use borough_proto::exchange::channel::ChannelSettings;
 use borough_proto::http_api::format_time;
 use borough_proto::metrics::recorder;
 use borough_proto::tls::renewal::RENEWAL_MS;
-use borough_proto::tls::{BACKUP_ROLE, Certificate, ClusterTls, ClusterTlsConfig, Role};
+use borough_proto::tls::{Certificate, ClusterTls, ClusterTlsConfig, Role};
 use borough_proto::token::now_ms;
 use borough_proto::wire::NodeState;
 use tokio::time::{Instant, sleep};
@@ -141,7 +141,7 @@ fn round(dir: &Directory, map: &ClusterMap, local: &InProcess) -> Round {
 fn other_certificates(dir: &Directory) -> Vec<Held> {
     let certs = dir.certs();
     // The guide leaves admin.crt behind without its key. That is no reason to keep the key valid.
-    let roles = [Role::Admin.name(), BACKUP_ROLE].into_iter();
+    let roles = [Role::Admin.name(), Role::Backup.name()].into_iter();
     let usable = roles.filter(|role| certs.file(&format!("{role}.key")).exists());
     usable.chain(["ca"]).flat_map(|name| Held::all(&certs.0, name)).collect()
 }

@@ -7,7 +7,7 @@ use rustls::pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{ASN1Time, FromDer as _, GeneralName, X509Certificate, X509Name};
 
-use super::{BACKUP_ROLE, Role};
+use super::Role;
 use crate::diagnostics;
 use crate::http_api::format_time;
 use crate::token::{Digest, now_ms};
@@ -61,13 +61,7 @@ impl Certificate {
 
     /// The roles that it names exactly. A wildcard names none.
     pub fn roles(&self) -> Vec<Role> {
-        Role::ALL.into_iter().filter(|role| self.has_role(role.name())).collect()
-    }
-
-    /// The names of its roles, including [`BACKUP_ROLE`].
-    pub fn role_names(&self) -> Vec<&'static str> {
-        let all = Role::ALL.into_iter().map(Role::name).chain([BACKUP_ROLE]);
-        all.filter(|role| self.has_role(role)).collect()
+        Role::ALL.into_iter().filter(|&role| self.has_role(role)).collect()
     }
 
     /// For [`diagnostics::Exposure`].
@@ -79,7 +73,7 @@ impl Certificate {
             lifetime_ms: Some(self.lifetime_ms()),
             subject: self.subject.clone(),
             issuer: self.issuer.clone(),
-            role: self.role_names().first().copied().unwrap_or_default().to_owned(),
+            role: self.roles().first().map_or("", |role| role.name()).to_owned(),
             ..Default::default()
         }
     }
@@ -88,9 +82,8 @@ impl Certificate {
         self.not_after_ms.saturating_sub(self.not_before_ms)
     }
 
-    pub(super) fn has_role(&self, role: &str) -> bool {
-        let wanted = format!("{role}{}", Role::DOMAIN);
-        self.names.iter().any(|name| name.eq_ignore_ascii_case(&wanted))
+    pub(super) fn has_role(&self, role: Role) -> bool {
+        self.names.iter().any(|name| name.eq_ignore_ascii_case(role.dns_name()))
     }
 
     /// # Errors

@@ -60,7 +60,7 @@ struct Files {
     cert: PathBuf,
     key: PathBuf,
     /// The CA file and this process's role. `None` for the REST port, which accepts any client.
-    cluster: Option<(PathBuf, &'static str)>,
+    cluster: Option<(PathBuf, Role)>,
 }
 
 /// One valid set of files.
@@ -121,7 +121,7 @@ impl Credentials {
         Self::open(Files { cert: cert.into(), key: key.into(), cluster: None })
     }
 
-    pub(super) fn cluster(config: &ClusterTlsConfig, role: &'static str) -> Result<Arc<Self>, TlsError> {
+    pub(super) fn cluster(config: &ClusterTlsConfig, role: Role) -> Result<Arc<Self>, TlsError> {
         let ClusterTlsConfig { ca, cert, key, .. } = config.clone();
         Self::open(Files { cert, key, cluster: Some((ca, role)) })
     }
@@ -219,7 +219,7 @@ impl Files {
         let mut cas = Vec::new();
         if let Some((path, role)) = &self.cluster {
             cas = parse_pem(&read("ca", path)?).map_err(|why| invalid("ca", path, why.into()))?;
-            verify_as(&chain, &cas, role).map_err(untrusted)?;
+            verify(&chain, &cas, *role).map_err(untrusted)?;
         }
         let roots = roots(&cas).map_err(invalid_cert)?;
         let (server, client) = self.configs(identity, &roots).map_err(invalid_cert)?;
@@ -301,19 +301,12 @@ fn roots(cas: &[Certificate]) -> Result<Arc<RootCertStore>, Cause> {
 /// # Errors
 /// Why they would not.
 pub fn verify(chain: &[Certificate], cas: &[Certificate], role: Role) -> Result<(), String> {
-    verify_as(chain, cas, role.name())
-}
-
-/// Like [`verify`], for one of [`Certificate::role_names`].
-///
-/// # Errors
-/// Why peers would not accept it.
-pub fn verify_as(chain: &[Certificate], cas: &[Certificate], role: &str) -> Result<(), String> {
     let (leaf, intermediates) = chain.split_first().ok_or("there is no certificate")?;
     if !leaf.has_role(role) {
         return Err(format!(
-            "the certificate lacks the DNS name {role}{}; create one with `borough cert {role}`",
-            Role::DOMAIN
+            "the certificate lacks the DNS name {}; create one with `borough cert {}`",
+            role.dns_name(),
+            role.name()
         ));
     }
     let intermediates: Vec<_> = intermediates.iter().map(|cert| cert.der.clone()).collect();
@@ -321,7 +314,7 @@ pub fn verify_as(chain: &[Certificate], cas: &[Certificate], role: &str) -> Resu
         let (roots, now) = (roots(cas)?, UnixTime::now());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider()).build()?;
         verifier.verify_client_cert(&leaf.der, &intermediates, now)?;
-        if role == Role::Node.name() {
+        if role == Role::Node {
             let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider()).build()?;
             let name = Role::Node.dns_name().try_into()?;
             verifier.verify_server_cert(&leaf.der, &intermediates, &name, &[], now)?;

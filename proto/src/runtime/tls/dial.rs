@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rustls::{CertificateError, InvalidMessage};
 use tokio_rustls::TlsConnector;
 
-use super::{BACKUP_ROLE, ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError, key_digest};
+use super::{ClusterTlsConfig, Credentials, Mode, Role, Stream, TlsError, key_digest};
 use crate::ClusterMap;
 use crate::exchange::channel::{
     ByteStream, CertificateFault, ChannelSettings, Connect, HandshakeFailed, tcp,
@@ -28,7 +28,7 @@ static OPENED: Mutex<Vec<&'static ClusterTls>> = Mutex::new(Vec::new());
 pub struct ClusterTls {
     credentials: Arc<Credentials>,
     config: ClusterTlsConfig,
-    role: &'static str,
+    role: Role,
     local_address: Option<IpAddr>,
     failures: Arc<Mutex<LogThrottle>>,
 }
@@ -48,36 +48,6 @@ impl ClusterTls {
         channel: &mut ChannelSettings,
         config: &ClusterTlsConfig,
         role: Role,
-    ) -> Result<Option<Arc<Credentials>>, TlsError> {
-        Self::enable_as(channel, config, role.name())
-    }
-
-    /// Like [`Self::enable`], for a command: with the admin certificate in `dir`, or the backup certificate if the
-    /// admin's key is missing or unreadable.
-    ///
-    /// # Errors
-    /// [`TlsError`].
-    pub fn enable_from_dir(
-        channel: &mut ChannelSettings,
-        dir: &Path,
-    ) -> Result<Option<Arc<Credentials>>, TlsError> {
-        let role = Self::role_in(dir);
-        Self::enable_as(channel, &ClusterTlsConfig::named(dir, role), role)
-    }
-
-    /// The role whose certificate [`Self::enable_from_dir`] uses.
-    #[doc(hidden)]
-    pub fn role_in(dir: &Path) -> &'static str {
-        let files = |role: &str| ClusterTlsConfig::named(dir, role);
-        let admin = Role::Admin.name();
-        let only_backup = File::open(files(admin).key).is_err() && files(BACKUP_ROLE).cert.exists();
-        if only_backup { BACKUP_ROLE } else { admin }
-    }
-
-    fn enable_as(
-        channel: &mut ChannelSettings,
-        config: &ClusterTlsConfig,
-        role: &'static str,
     ) -> Result<Option<Arc<Credentials>>, TlsError> {
         if config.effective_mode() == Mode::Off {
             return Ok(None);
@@ -103,6 +73,27 @@ impl ClusterTls {
         };
         channel.connector = Some(tls);
         Ok(Some(Arc::clone(&tls.credentials)))
+    }
+
+    /// Like [`Self::enable`], for a command: with the admin certificate in `dir`, or the backup certificate if the
+    /// admin's key is missing or unreadable.
+    ///
+    /// # Errors
+    /// [`TlsError`].
+    pub fn enable_from_dir(
+        channel: &mut ChannelSettings,
+        dir: &Path,
+    ) -> Result<Option<Arc<Credentials>>, TlsError> {
+        let role = Self::role_in(dir);
+        Self::enable(channel, &ClusterTlsConfig::in_dir(dir, role), role)
+    }
+
+    /// The role whose certificate [`Self::enable_from_dir`] uses.
+    #[doc(hidden)]
+    pub fn role_in(dir: &Path) -> Role {
+        let files = |role| ClusterTlsConfig::in_dir(dir, role);
+        let only_backup = File::open(files(Role::Admin).key).is_err() && files(Role::Backup).cert.exists();
+        if only_backup { Role::Backup } else { Role::Admin }
     }
 
     async fn dial(self, addr: String) -> io::Result<Box<dyn ByteStream>> {

@@ -31,8 +31,7 @@ const RETRY_AFTER_DISK_FULL: Duration = Duration::from_secs(2);
 const NO_RESPONSE: &str = "no replica of the shard responded";
 
 impl ForwardError {
-    /// Whether the deadline passed without any fault or broken connection. The type is released and cannot gain a
-    /// field, so the constant that this file writes into `detail` serves as the code.
+    /// Whether the deadline passed without any fault or broken connection.
     pub(crate) fn is_plain_timeout(&self) -> bool {
         self.why == Why::Unavailable && self.detail == NO_RESPONSE
     }
