@@ -394,7 +394,6 @@ pub struct SetReplicasArgs {
 }
 
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct SetEngineArgs {
     /// The storage engine
     #[arg(value_parser = ["sled", "fjall"])]
@@ -407,7 +406,6 @@ pub struct SetEngineArgs {
 }
 
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct PurgeArgs {
     #[command(flatten)]
     pub target: Target,
@@ -417,7 +415,6 @@ pub struct PurgeArgs {
 }
 
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct RepairTimeArgs {
     #[command(flatten)]
     pub target: Target,
@@ -433,7 +430,6 @@ pub struct RepairTimeArgs {
 }
 
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct ReviveArgs {
     #[command(flatten)]
     pub target: Target,

@@ -37,7 +37,6 @@ const ASKING_LASTS: Duration = Duration::from_secs(60);
 
 /// The certificates that may be signed again.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Renewable {
     /// The time that most members' clocks agree on.
     pub now_ms: u64,

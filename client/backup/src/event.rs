@@ -9,7 +9,6 @@ use crate::format::Cut;
 pub type Observer<'a> = &'a (dyn Fn(Event) + Sync);
 
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum Event {
     /// A phase with this many steps begins.
     Phase(Phase, usize),
@@ -31,7 +30,6 @@ pub enum Event {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum Phase {
     Documents,
     Changes,
@@ -43,7 +41,6 @@ pub enum Phase {
 
 /// A cut. `records` and `bytes` count what it added to its chain.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct CutSummary {
     pub cut: u64,
     pub chain: String,

@@ -96,7 +96,6 @@ const ENCRYPTED: &str = " (encrypted; upgrade borough)";
 /// A file that is missing or is not what was written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
 #[error("{file}: {problem}")]
-#[non_exhaustive]
 pub struct Damage {
     pub file: String,
     pub problem: String,
@@ -216,7 +215,6 @@ impl Restores {
 /// `CHAIN/cuts/NUMBER.json`, written after the files that it lists.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Cut {
     pub chain: String,
     pub number: u64,

@@ -144,7 +144,6 @@ fn fingerprint(key: &Recipient) -> String {
 /// What [`generate_key`] has written.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct GeneratedKey {
     pub fingerprint: String,
     pub private_key_file: PathBuf,

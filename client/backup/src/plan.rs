@@ -26,7 +26,6 @@ const CHOOSE: &str = "cannot tell which cut to restore, so choose one with --cut
 
 /// What to restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Point {
     #[default]
     Latest,

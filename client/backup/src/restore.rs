@@ -40,7 +40,6 @@ const KEYS_LINGER: &str = "repeat undone writes with new idempotency keys; resto
                            `borough cluster upgrade`";
 
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct RestoreOptions {
     pub point: Point,
     /// The words that gave a [`Point::Moment`], such as `10m ago`. The same words resume an unfinished restore.

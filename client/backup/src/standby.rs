@@ -39,7 +39,6 @@ const NO_STANDBY: &str =
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
-#[non_exhaustive]
 pub enum StandbyState {
     /// It is loading a full backup.
     Loading,
@@ -50,7 +49,6 @@ pub enum StandbyState {
 
 #[derive(Debug, Clone, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct StandbyStatus {
     pub state: StandbyState,
     /// The cut that is installed or being installed.

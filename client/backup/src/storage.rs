@@ -25,7 +25,6 @@ pub(crate) use failure::is_full;
 
 /// How to open a [`Storage`].
 #[derive(Debug, Clone, Default)]
-#[non_exhaustive]
 pub struct StorageOptions {
     /// Create a missing directory. Buckets are never created.
     pub create: bool,

@@ -19,7 +19,6 @@ const PARALLEL_FILES: usize = 4;
 
 /// What was checked. `files` and `bytes` count data files.
 #[derive(Debug, Clone, Default, Serialize)]
-#[non_exhaustive]
 pub struct Report {
     pub cuts: u64,
     pub files: usize,

@@ -36,7 +36,6 @@ use pipeline::Pipeline;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct BackupOptions {
     /// Start a new chain in the first run.
     pub full: bool,

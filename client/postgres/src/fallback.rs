@@ -11,7 +11,6 @@ pub const QUERY: &str = include_str!("fallback.sql");
 pub type Fallbacks = BTreeMap<String, Fallback>;
 
 #[derive(Clone, Deserialize)]
-#[non_exhaustive]
 pub struct Fallback {
     /// The column's type as SQL, without a domain that refuses nulls.
     pub nullable_type: String,

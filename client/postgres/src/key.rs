@@ -9,7 +9,6 @@ const NEGATIVE_OFFSET: i128 = 10_i128.pow(19);
 
 /// The key of a document.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[non_exhaustive]
 pub struct Key {
     pub id: String,
     pub sort: Option<String>,

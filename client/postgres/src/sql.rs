@@ -21,7 +21,6 @@ pub fn quote_literal(text: &str) -> String {
 /// A table and its schema. `Display` is for messages and files; statements need [`Self::quoted`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Deserialize, serde::Serialize)]
 #[serde(try_from = "String", into = "String")]
-#[non_exhaustive]
 pub struct TableName {
     pub schema: String,
     pub name: String,

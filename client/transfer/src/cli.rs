@@ -191,7 +191,6 @@ pub enum ColumnType {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-#[non_exhaustive]
 pub enum DecimalMark {
     /// 1,234.5
     #[value(alias = ".")]

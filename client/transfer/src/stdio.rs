@@ -10,7 +10,6 @@ use borough_proto::escape;
 /// Whoever reads stdout has closed it.
 #[derive(Debug, thiserror::Error)]
 #[error("stdout is closed")]
-#[non_exhaustive]
 pub struct StdoutClosed;
 
 /// One line for a person on stderr.

@@ -8,7 +8,6 @@ use super::Target;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough apply borough.toml --dry-run")]
-#[non_exhaustive]
 pub struct ApplyArgs {
     /// TOML or JSON file, or - for stdin
     #[arg(required_unless_present = "dump")]

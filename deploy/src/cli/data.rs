@@ -122,7 +122,6 @@ pub struct CreateArgs {
 
 /// Quotas in bytes. 0 stands for `off`.
 #[derive(Debug, Clone, Copy, Args)]
-#[non_exhaustive]
 pub struct QuotaArgs {
     /// Quota for the whole collection: 5000 (bytes), 10MB, 1GiB, or off
     #[arg(long, value_name = "SIZE", value_parser = quota)]
@@ -223,7 +222,6 @@ pub struct PatchArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough update users 1 '{\"add\":{\"logins\":1},\"orCreate\":{}}'")]
-#[non_exhaustive]
 pub struct UpdateArgs {
     #[command(flatten)]
     pub key: Key,
@@ -240,7 +238,6 @@ pub struct UpdateArgs {
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough delete-all 1 --collection posts")]
-#[non_exhaustive]
 pub struct DeleteAllArgs {
     /// The id whose documents are deleted
     #[arg(allow_hyphen_values = true)]

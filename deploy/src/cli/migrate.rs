@@ -7,7 +7,6 @@ use clap::{Args, Subcommand};
 use super::{Secret, Target};
 
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum MigrateCommand {
     /// Print a plan of collections, keys and indexes, for you to edit
     ///
@@ -61,7 +60,6 @@ pub enum MigrateCommand {
 }
 
 #[derive(Debug, Args)]
-#[non_exhaustive]
 pub struct MigrationArgs {
     /// The file from `borough migrate plan`
     pub plan: PathBuf,

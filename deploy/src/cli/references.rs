@@ -6,7 +6,6 @@ use clap::{Args, Subcommand};
 use super::Target;
 
 #[derive(Debug, Subcommand)]
-#[non_exhaustive]
 pub enum ReferenceCommand {
     /// Create a reference unless it exists, or change its --on-delete
     ///
@@ -37,7 +36,6 @@ pub enum ReferenceCommand {
 #[command(
     after_help = "Example:\n  borough reference create comments ticket --field ticket --to tickets --on-delete cascade"
 )]
-#[non_exhaustive]
 pub struct CreateReferenceArgs {
     /// Collection name
     pub collection: String,

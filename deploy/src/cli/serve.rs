@@ -25,7 +25,6 @@ pub(crate) const CERTIFICATE_DAYS: u32 = 365;
 /// those that would turn TLS or tokens off.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  borough serve --address 10.0.0.1")]
-#[non_exhaustive]
 pub struct ServeArgs {
     /// Directory for data and certificates
     #[arg(long, env = "BOROUGH_DATA_DIR", default_value = DATA_DIR, value_name = "DIR")]
@@ -68,7 +67,6 @@ pub struct ServeArgs {
 /// this command prints, with `borough cert revoke`.
 #[derive(Debug, Clone, Args)]
 #[command(after_help = "Example:\n  borough invite 10.0.0.2 --out node-2.invite")]
-#[non_exhaustive]
 pub struct InviteArgs {
     /// IP address or DNS name at which others reach that machine
     #[arg(value_name = "HOST", value_parser = host)]

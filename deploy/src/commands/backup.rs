@@ -61,11 +61,12 @@ fn keygen(file: &Path, json: bool) -> Result<()> {
 }
 
 fn open(location: &str, bucket: &BucketArgs, create: bool) -> Result<Storage> {
-    let mut options = StorageOptions::default();
-    options.create = create;
-    options.endpoint.clone_from(&bucket.endpoint);
-    options.instance_role = bucket.instance_role;
-    options.key_files.clone_from(&bucket.key_file);
+    let options = StorageOptions {
+        create,
+        endpoint: bucket.endpoint.clone(),
+        instance_role: bucket.instance_role,
+        key_files: bucket.key_file.clone(),
+    };
     Storage::open(location, &options)
 }
 
@@ -90,13 +91,14 @@ async fn back_up(args: &BackupArgs) -> Result<()> {
     if let Some(addr) = args.metrics_listen {
         output.notice(&format!("metrics: http://{}/metrics", metrics.serve(addr, &tasks)?));
     }
-    let mut options = BackupOptions::default();
-    options.full = args.full;
-    options.full_every = args.full_every;
-    options.keep = args.keep;
-    options.one_off = args.one_off;
-    options.part = args.part;
-    options.record_for = options.record_for.max(every.unwrap_or_default() * 2);
+    let options = BackupOptions {
+        full: args.full,
+        full_every: args.full_every,
+        keep: args.keep,
+        record_for: BackupOptions::default().record_for.max(every.unwrap_or_default() * 2),
+        one_off: args.one_off,
+        part: args.part,
+    };
     let observer = |event| {
         metrics.record(&event);
         output.show(event);
@@ -171,31 +173,33 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
         return Err(denied.into());
     }
     let output = Output::new(args.source.json)?;
-    let mut options = RestoreOptions::default();
-    options.point =
+    let point =
         args.cut.map(Point::Cut).or(args.at.as_ref().map(|at| Point::Moment(at.time_ms))).unwrap_or_default();
     if args.abandon {
         return Box::pin(in_place::abandon(&connection, &output)).await;
     }
     if args.partition.is_some() || args.until.is_some() {
-        return Box::pin(in_place::restore(&connection, &storage, options.point, &args, &output)).await;
+        return Box::pin(in_place::restore(&connection, &storage, point, &args, &output)).await;
     }
-    options.typed_time = args.at.as_ref().map(|at| at.text.clone());
-    options.storage_flags = storage_flags(&args.source.bucket)?;
-    options.pin = args.pin;
-    options.even_if_erased = args.even_if_erased;
-    options.definitions = args.definitions.map(Into::into);
-    options.collection = args.collection;
-    options.rename = args.rename;
-    options.enforce_references = args.enforce_references;
-    options.remaining_expiry = args.expiry == Expiry::Remaining;
-    options.replace = args.replace;
+    let options = RestoreOptions {
+        point,
+        typed_time: args.at.as_ref().map(|at| at.text.clone()),
+        storage_flags: storage_flags(&args.source.bucket)?,
+        pin: args.pin,
+        even_if_erased: args.even_if_erased,
+        definitions: args.definitions.map(Into::into),
+        collection: args.collection,
+        rename: args.rename,
+        enforce_references: args.enforce_references,
+        remaining_expiry: args.expiry == Expiry::Remaining,
+        replace: args.replace,
+        skip_subscriptions: args.no_subscriptions,
+    };
     if args.replace {
         crate::exit::warn(
             "--replace deletes existing collections of the restored names, with all writes since the cut",
         );
     }
-    options.skip_subscriptions = args.no_subscriptions;
     let observer = |event| output.show(event);
     let restored =
         Box::pin(borough_backup::restore(&connection.client, &storage, &options, &observer)).await?;

@@ -32,7 +32,6 @@ const AMPLE_MEMORY_BYTES: u64 = 4 << 30;
 
 /// What `borough node` runs.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct NodeSettings {
     pub node: borough_node::Config,
     /// `None` unless `router.listen` is set.

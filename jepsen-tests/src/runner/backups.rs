@@ -46,8 +46,7 @@ impl Backups {
     /// Backs up until a cut has followed the faults. Returns the last incremental cut, or else the last one.
     pub async fn run(&self, recorder: &Recorder, faults_over: &CancellationToken) -> Result<u64> {
         let connection = connect(self.seeds.clone(), None, None, PATIENCE)?;
-        let mut options = BackupOptions::default();
-        options.full = true;
+        let options = BackupOptions { full: true, ..BackupOptions::default() };
         let new_chain = || Worker::new(&connection.client, &self.storage, options.clone(), &|_| ());
         let mut worker = new_chain();
         let (process, mut best) = (recorder.process(), (false, 0));
@@ -104,8 +103,7 @@ impl Backups {
         let target =
             Box::pin(Cluster::start(Options { nodes, shards, env, dir: Some(dir), ..Options::default() }))
                 .await?;
-        let mut options = RestoreOptions::default();
-        options.point = Point::Cut(cut);
+        let options = RestoreOptions { point: Point::Cut(cut), ..RestoreOptions::default() };
         let connection = connect(target.seeds(), None, None, PATIENCE)?;
         let restored = Box::pin(restore(&connection.client, &self.storage, &options, &|_| ())).await?;
         ensure!(restored.not_restored.is_empty(), "{:?}", restored.not_restored);

@@ -41,7 +41,6 @@ const PAGE_BYTES: usize = 1 << 20;
 
 /// What [`Survivors::read`] tells its caller.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Progress {
     /// Nothing new. It gives the caller a chance to stop.
     Working,

@@ -7,7 +7,6 @@ use serde::Serialize;
 
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Report {
     pub shards: Vec<Shard>,
     /// Hashes that no directory has a usable replica for.
@@ -28,7 +27,6 @@ pub struct Report {
 
 /// The cut that a standby held. Its primary's later writes are lost, however complete the shards are.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 #[doc(hidden)]
 pub struct Standby {
     pub cut: u64,
@@ -39,7 +37,6 @@ pub struct Standby {
 
 /// Both ends are included.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
 pub struct Range {
     pub first: String,
     pub last: String,
@@ -54,7 +51,6 @@ impl Range {
 /// The replica that a shard was taken from.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Shard {
     pub shard: u32,
     pub ranges: Vec<Range>,
@@ -70,7 +66,6 @@ pub struct Shard {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[non_exhaustive]
 pub struct Document {
     pub collection: String,
     pub id: String,
@@ -96,7 +91,6 @@ impl std::fmt::Display for Document {
 /// A transaction across shards that is not known to be whole. The lists have the documents that are known.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Transaction {
     pub time: String,
     /// It committed, and the backup lacks a part of it. Otherwise that could be neither shown nor ruled out.
@@ -111,7 +105,6 @@ pub struct Transaction {
 
 /// Documents that keep an index from being built.
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Conflict {
     pub index: String,
     /// They share a unique value. Otherwise a value has the wrong type or size.
@@ -122,7 +115,6 @@ pub struct Conflict {
 /// A run of records that a replica's engine could not read.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Unreadable {
     pub shard: u32,
     pub directory: String,
@@ -139,7 +131,6 @@ pub struct Unreadable {
 }
 
 #[derive(Debug, Serialize)]
-#[non_exhaustive]
 pub struct Damage {
     pub directory: String,
     pub detail: String,

@@ -34,7 +34,6 @@ const UPKEEP_EVERY: Duration = Duration::from_secs(5);
 
 /// Why a router stopped, or did not start.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RunError {
     #[error("cannot listen on {addr}")]
     Bind { addr: SocketAddr, source: std::io::Error },

@@ -10,7 +10,6 @@ use super::Reference;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Collection {
     /// Its id in the chain's records. A collection that is deleted and created again gets another.
     pub id: u32,
@@ -38,7 +37,6 @@ pub struct Collection {
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Index {
     pub name: String,
     pub definition: IndexDefinition,

@@ -32,7 +32,6 @@ const HIDDEN_BITS: u32 = 44;
 
 /// A data file as a cut lists it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DataFile {
     pub name: String,
     pub bytes: u64,

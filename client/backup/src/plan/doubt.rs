@@ -15,7 +15,6 @@ const LISTED_MAX: usize = 50;
 
 /// One of the two cuts around a moment, whose definitions are restored if the backups cannot tell those of the moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Side {
     Earlier,
     Later,

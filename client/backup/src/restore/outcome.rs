@@ -16,7 +16,6 @@ use crate::erasures::{self, Erasures};
 use crate::format::Collection;
 
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct Restored {
     pub cut: u64,
     #[serde(rename = "time", serialize_with = "crate::event::rfc3339")]
@@ -32,7 +31,6 @@ pub struct Restored {
 
 /// Something that is not as it was, although the restore has ended.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct NotRestored {
     /// `collection`, `index`, `reference` or `subscription`.
     pub kind: &'static str,

@@ -23,7 +23,6 @@ const RECENT: Duration = Duration::from_secs(15);
 
 /// The result of a promotion.
 #[derive(Debug, Clone, Serialize)]
-#[non_exhaustive]
 pub struct Promoted {
     #[serde(flatten)]
     pub restored: Restored,

@@ -17,7 +17,6 @@ pub(super) const OMITTED: &str = "Not carried over: ";
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
-#[non_exhaustive]
 pub struct Plan {
     pub name: String,
     pub from: String,
@@ -36,7 +35,6 @@ pub struct Plan {
 /// How the rows of one table become documents.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Mapping {
     pub table: TableName,
     pub key: Vec<String>,

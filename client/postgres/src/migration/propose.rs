@@ -25,7 +25,6 @@ use crate::sql::{TableName, quote_identifier};
 pub(super) const DOUBLE_DIGITS: usize = 15;
 
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Proposal {
     /// The plan's file.
     pub text: String,

@@ -26,7 +26,6 @@ const QUIET: Duration = Duration::from_secs(1);
 
 /// What exists in PostgreSQL.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Status {
     /// Changes when the publication is altered or a standby takes over. `None` without a publication.
     pub history: Option<String>,
@@ -157,7 +156,6 @@ pub async fn advance(source: &Source, position: u64) -> Result<()> {
 
 /// What happened to one table.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Changed {
     pub keys: BTreeSet<Key>,
     /// It was truncated, or a change came without its key.

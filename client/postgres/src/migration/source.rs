@@ -53,7 +53,6 @@ const HOLDERS: &str =
 
 /// An advisory lock, held until the session ends.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum Lock {
     /// Allows writing documents and advancing the slot.
     Work,

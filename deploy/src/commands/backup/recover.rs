@@ -79,11 +79,11 @@ async fn write(
                 Progress::Replaying(groups) => output.show(Event::Phase(Phase::Replay, groups)),
                 Progress::Reading(shards) => output.show(Event::Phase(Phase::Documents, shards)),
                 Progress::Step => output.show(Event::Step),
+                Progress::Working => {}
                 Progress::Records(records) => {
                     writer.add(&records).await?;
                     output.show(Event::Records(records.len()));
                 }
-                _ => {}
             }
         }
         anyhow::Ok(())

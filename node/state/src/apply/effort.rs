@@ -77,7 +77,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
 /// The effort of one operation, as far as it is known without its stored document.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct OpEffort {
     /// The bytes of JSON that the operation brings.
     pub sent: usize,

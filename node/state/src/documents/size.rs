@@ -42,7 +42,6 @@ const UNCOUNTED_STEP_BYTES: u64 = 256 << 10;
 /// Adds up the records that the [`Header`] does not count, such as index rows and backlogs. Writes go on meanwhile, so
 /// the sum is an estimate, which apply must not use (I5).
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Uncounted {
     /// The size of the keys and values read so far.
     pub bytes: u64,

@@ -21,7 +21,6 @@ pub struct Sorted {
 /// A key was not above the one before it.
 #[derive(Debug, thiserror::Error)]
 #[error("the keys are not in ascending order")]
-#[non_exhaustive]
 pub struct Unsorted;
 
 impl Sorted {
