@@ -14,9 +14,9 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::fence::Run;
 use borough_proto::exchange::pool::PoolSettings;
 use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_proto::run::Run;
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;

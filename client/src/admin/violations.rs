@@ -11,6 +11,7 @@ use std::time::Duration;
 use borough_proto::conditions::documents_to_repair;
 use borough_proto::http_api::{BatchKey, IndexDefinition, ReferenceDefinition};
 use borough_proto::limits::ARRAY_ELEMENTS_MAX;
+use borough_proto::query::definition::define_index;
 use borough_proto::query::path::{Found, Lookup};
 use borough_proto::query::reference::{Unfit, distinct_keys, hidden_keys};
 use borough_proto::query::row::{BadValue, Source, claim_key, rows};
@@ -140,7 +141,7 @@ impl Admin {
     /// Those of a read.
     pub async fn check_index(&self, collection: &str, definition: &IndexDefinition) -> Result<Violations> {
         let format = self.whoami().await?.data_format.unwrap_or(format::CURRENT);
-        let index = IndexInfo::defined(definition.clone(), format);
+        let index = define_index(definition.clone(), format);
         let (mut found, mut repeats) = (Violations::default(), Repeats::new(VALUES_MAX));
         'passes: loop {
             let mut pages = self.pages(collection);

@@ -30,7 +30,7 @@ pub fn channel(addr: &str, cert_dir: Option<&Path>) -> Result<Channel> {
 
 /// The record of a guarded cluster's first token.
 pub fn admin_token(secret: &Secret) -> Result<wire::TokenInfo> {
-    Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret)?)
+    Ok(token::record(TokenRequest::new("admin", token::RIGHTS), secret, token::now_ms())?)
 }
 
 /// `request` for a cluster that starts with one shard. It names no number of shards, so that a node of an earlier

@@ -52,7 +52,9 @@ async fn create(args: CreateTokenArgs) -> Result<()> {
 
 async fn create_on_node(channel: Channel, request: TokenRequest) -> Result<Secret> {
     let secret = token::generate();
-    let change = wire::SecurityChange { action: Some(Action::CreateToken(token::record(request, &secret)?)) };
+    let change = wire::SecurityChange {
+        action: Some(Action::CreateToken(token::record(request, &secret, token::now_ms())?)),
+    };
     let reply = tokio::time::timeout(NODE_TIMEOUT, AccessClient::new(channel).change(change)).await;
     reply.context("no response")?.map_err(|status| anyhow!(cluster::cause(&status)))?;
     Ok(secret)

@@ -7,12 +7,11 @@
 
 use borough_proto::format::Feature;
 use borough_proto::http_api::valid_collection_name;
+use borough_proto::membership::invitation_of;
 use borough_proto::query::definition::check_expiry;
-use borough_proto::query::rules::{check_format, check_room};
+use borough_proto::query::rules::{check_format, check_room, validate_rules};
 use borough_proto::{GroupId, ShardId, key, limits, wire};
 use wire::catalog_command::Change;
-
-use borough_proto::membership::invitation_of;
 
 mod backups;
 mod batch;
@@ -298,7 +297,9 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
         let current = map.collections.iter().find(|info| info.name == wanted.name);
         let growth = wanted.rule_bytes().saturating_sub(current.map_or(0, wire::CollectionInfo::rule_bytes));
         let is_known = rules.conditions.iter().try_for_each(|rule| check_format(rule, map.format, "rules"));
-        if let Err(invalid) = rules.validate().and_then(|()| check_room(map, growth, "rules")).and(is_known) {
+        if let Err(invalid) =
+            validate_rules(&rules).and_then(|()| check_room(map, growth, "rules")).and(is_known)
+        {
             return refuse(invalid.to_string());
         }
     }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use borough_proto::http_api::{MoveStatus, OperationStatus, PlannedNode, PlannedShare, RebalancePlan};
+use borough_proto::membership::Wait;
+use borough_proto::query::writes::hint::explanation_of;
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId};
 
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::observe::{Observed, size_of_replica};
 use super::plan;
-use borough_proto::membership::Wait;
 
 /// The reason shown for an operation whose next moves are not known yet.
 const PLANNED: &str = "its moves are being planned";
@@ -116,7 +117,7 @@ pub fn status(
 /// Why the operation is making no progress, if it is not.
 fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
     if !is_open(operation) {
-        return operation.explanation();
+        return explanation_of(&operation);
     }
     match operation.state() {
         OperationState::Cancelling => return Some("it is being cancelled".to_owned()),

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{CacheStatus, ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
+use borough_proto::run::Run;
 use borough_proto::{NodeId, ShardId, wire};
 
 use super::catalog::indexes::is_open_build;

@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
+use borough_proto::exchange::confirm::SHARDS_AT_ONCE_MAX;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, catalog_command::Change, step::Kind};
-use borough_proto::{ClusterMap, ShardId};
+use borough_proto::{ClusterMap, ShardId, wire};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 

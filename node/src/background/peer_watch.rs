@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::Run;
+use borough_proto::run::Run;
 use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 

@@ -5,14 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::membership::invitation_of;
+use borough_proto::run::{Lineage, Run};
 use borough_proto::{NodeId, format, wire};
 
 use crate::fencing::{self, Refusal, probe};
 use crate::node::{Control, Node};
 use crate::placement::catalog::unconfirmed::too_early;
 use crate::raft::{Group, Reply, proposal};
-use borough_proto::membership::invitation_of;
 
 /// Every live node has reported to a new meta leader after this long.
 pub const REPORTS_DUE: Duration = Duration::from_secs(1);

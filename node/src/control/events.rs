@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use borough_proto::conditions::{Kind, LOST_QUORUM_REMEDY, Severity, without_ids};
-use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterEvent, OperationStatus};
+use borough_proto::run::Run;
 use borough_proto::wire;
 
-use super::conditions::{self, Definitions, tokens::TokenLog};
+use super::conditions::tokens::TokenLog;
+use super::conditions::{self, Definitions};
 use crate::clock::now_ms;
 use crate::health;
 use crate::node::{Control, Membership, Node};

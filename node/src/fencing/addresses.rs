@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use borough_proto::exchange::fence::{Headers, Lineage};
+use borough_proto::exchange::fence::Headers;
+use borough_proto::run::Lineage;
 use borough_proto::{ClusterMap, NodeId, wire};
 use parking_lot::Mutex;
 use tokio::time::Instant;

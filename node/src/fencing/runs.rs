@@ -2,7 +2,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::run::{Lineage, Run};
 use serde::{Deserialize, Serialize};
 
 use super::Refusal;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::exchange::fence::{Lineage, Run};
+use borough_proto::run::{Lineage, Run};
 use borough_proto::{ClusterMap, NodeId, wire};
 
 use super::Refusal;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
-use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::format::{self, CURRENT, OLDEST};
+use borough_proto::run::{Lineage, Run};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::FutureExt as _;

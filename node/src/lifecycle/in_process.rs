@@ -12,11 +12,11 @@ use std::sync::{Arc, OnceLock};
 
 use borough_proto::exchange::DataProtocol;
 use borough_proto::exchange::channel::ByteStream;
-use borough_proto::exchange::fence::Run;
 use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
 use borough_proto::exchange::memory::{Amount, MemoryBudget};
 use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::http_api::EmbeddedRouter;
+use borough_proto::run::Run;
 use borough_proto::tls::{Certificate, Role, Stream};
 use borough_proto::token::{self, Digest};
 use borough_proto::{ClusterMap, NodeId, format, wire};

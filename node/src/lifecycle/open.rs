@@ -1,12 +1,11 @@
 //! Opens a data directory: recovers the log, checks that nothing is missing, opens the engine and the replicas.
 
-use std::sync::Arc;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use borough_proto::exchange::channel::{ChannelSettings, Connect};
-use borough_proto::exchange::fence::{Lineage, Run};
 use borough_proto::exchange::memory::MemoryBudget;
+use borough_proto::run::{Lineage, Run};
 use borough_proto::tls::{ClusterTls, Credentials, Role};
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use borough_storage::migrate;

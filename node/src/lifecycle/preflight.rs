@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use borough_proto::ClusterMap;
 use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::exchange::fence::Lineage;
+use borough_proto::run::Lineage;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
-use borough_proto::exchange::fence::Lineage;
+use borough_proto::run::Lineage;
 use borough_proto::tls::Credentials;
 use borough_proto::{NodeId, ReplicaId};
 use parking_lot::Mutex;

@@ -5,6 +5,7 @@
 //! from the caller's, and the successors recognise their resends (I9).
 
 use borough_proto::ShardId;
+use borough_proto::cluster_map::required_epoch;
 use borough_proto::exchange::{ForwardError, Forwarder, Why};
 use borough_proto::key::hash_id;
 use borough_proto::limits::{PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
@@ -12,7 +13,6 @@ use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome};
-use borough_proto::write::delete_all;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -21,7 +21,8 @@ use crate::fault::defect::{self, Defect};
 use crate::fault::planted;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::state::{self, reshard::Phase};
+use crate::state;
+use crate::state::reshard::Phase;
 use crate::transactions::{fault_code, participant, unreadable};
 
 /// One request for a replaced shard.
@@ -177,7 +178,7 @@ impl<'a> Forward<'a> {
         let hash = |unit: &wire::Unit| unit.ops.first().map_or(0, |op| hash_id(&op.id));
         let wire::Command { age_ms, map_epoch, knows_references, .. } = command;
         let request = |units: Vec<wire::Unit>| {
-            let map_epoch = map_epoch.max(delete_all::required_epoch(&self.forwarder.watch().map(), &units));
+            let map_epoch = map_epoch.max(required_epoch(&self.forwarder.watch().map(), &units));
             let command =
                 wire::Command { session, units, age_ms, map_epoch, knows_references, ..Default::default() };
             Op::Write(wire::Write { command: Some(command) })

@@ -339,7 +339,7 @@ impl Watching {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::fence::Lineage;
+    use borough_proto::run::Lineage;
     use wire::cluster_server::Cluster as _;
 
     use super::*;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::exchange::fence::{Run, check_recipient, check_sender};
+use borough_proto::exchange::fence::{check_recipient, check_sender};
+use borough_proto::run::Run;
 use borough_proto::{NodeId, wire};
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use borough_proto::ShardId;
-use borough_proto::unconfirmed::SHARDS_AT_ONCE_MAX;
-use borough_proto::wire::{self, Fault, IndexState, OpStatus, index_task::Task, op::Action};
+use borough_proto::exchange::confirm::SHARDS_AT_ONCE_MAX;
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, Fault, IndexState, OpStatus};
 use bytes::Bytes;
 use futures::future::{join, join_all, try_join_all};
 

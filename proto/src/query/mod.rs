@@ -3,57 +3,20 @@
 mod index;
 mod language;
 mod planner;
-pub(crate) mod writes;
+pub mod writes;
 
 pub use expression::Expression;
-pub(crate) use index::job;
+pub use index::job;
 #[doc(hidden)]
 pub use index::reference;
 pub use index::{conflict, definition, global, row, value};
-pub use language::case::Case;
-pub(crate) use language::{case_folding, expression, like, projection, spelling, words};
-pub use language::{filter, path, rules};
+pub(crate) use language::{case_folding, expression, like, projection, spelling};
+pub use language::{filter, path, rules, words};
 pub(crate) use planner::arrays;
 #[doc(hidden)]
 pub use planner::expansion;
 pub use planner::{aggregate, search};
 pub use projection::Projection;
 
-use crate::error::{Problem, ProblemType};
-
-/// A member of a request that is not acceptable.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{field}: {detail}")]
-#[non_exhaustive]
-pub struct Invalid {
-    pub field: String,
-    pub detail: String,
-    /// The limit that was exceeded, if any.
-    pub limit: Option<usize>,
-}
-
-impl Invalid {
-    pub fn new(field: impl Into<String>, detail: impl Into<String>) -> Self {
-        Self { field: field.into(), detail: detail.into(), limit: None }
-    }
-
-    #[must_use]
-    pub fn limit(self, limit: usize) -> Self {
-        Self { limit: Some(limit), ..self }
-    }
-}
-
-impl Problem {
-    pub fn invalid(kind: ProblemType, invalid: Invalid) -> Self {
-        let mut problem = Self::new(kind, invalid.to_string());
-        problem.field = Some(invalid.field);
-        problem.limit = invalid.limit.map(|limit| limit as u64);
-        problem
-    }
-}
-
-impl From<Invalid> for Problem {
-    fn from(invalid: Invalid) -> Self {
-        Self::invalid(ProblemType::BadRequest, invalid)
-    }
-}
+pub use crate::case::Case;
+pub use crate::invalid::Invalid;

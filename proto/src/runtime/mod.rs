@@ -15,7 +15,3 @@ pub mod metrics;
 pub mod reload;
 #[cfg(feature = "exchange")]
 pub mod tls;
-#[cfg(feature = "exchange")]
-pub mod token;
-#[cfg(feature = "exchange")]
-pub mod unconfirmed;

@@ -17,12 +17,12 @@ use std::num::NonZeroU64;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::format;
 use borough_proto::http_api::headers::MERGE_PATCH;
 use borough_proto::http_api::{Collection, CollectionPatch, parse_ttl, valid_collection_name};
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
 use borough_proto::positions::HashRange;
-use borough_proto::{ClusterMap, unconfirmed, wire};
+use borough_proto::query::rules::{define_in, validate_rules_for};
+use borough_proto::{ClusterMap, format, unconfirmed, wire};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 
@@ -229,7 +229,7 @@ async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -
         Box::pin(references::check_default_ttl(call, name)).await?;
     }
     if let Some(rules) = rules_of(options) {
-        rules.validate_for(&map, map.collection(name).map_or(0, |info| info.id))?;
+        validate_rules_for(&rules, &map, map.collection(name).map_or(0, |info| info.id))?;
     }
     Ok(())
 }
@@ -288,7 +288,8 @@ fn patched(
 
 fn define_rules(map: &ClusterMap, info: &mut wire::CollectionInfo) {
     if let Some(rules) = &mut info.rules {
-        rules.define_in(
+        define_in(
+            rules,
             format::of(map),
             map.collection(&info.name).and_then(|current| current.rules.as_ref()),
         );

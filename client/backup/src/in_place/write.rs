@@ -9,7 +9,9 @@ use anyhow::Result;
 use borough_proto::error::Problem;
 use borough_proto::exchange::backup::{BackupClient, BackupError};
 use borough_proto::limits::TRANSACTION_OPS_MAX;
-use borough_proto::wire::{self, Document, OpStatus, op::Action};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, Document, OpStatus};
+use borough_proto::write::refusal_of;
 use borough_proto::{ClusterMap, CollectionId};
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
@@ -266,5 +268,5 @@ fn reason(reply: &wire::OpReply, map: &ClusterMap) -> String {
         OpStatus::TooMuchWork => "it needs too much work for one request",
         other => other.as_str_name(),
     };
-    Problem::of_reply(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
+    refusal_of(reply, map, &[]).map_or_else(|| text.to_owned(), |problem| problem.detail.clone())
 }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use borough_proto::error::{Problem, ProblemType};
-use borough_proto::exchange::costly;
-use borough_proto::exchange::reader::{Expanded, Referrer};
+use borough_proto::exchange::reader::{Expanded, Referrer, costly};
 use borough_proto::http_api::{BatchKey, ReadKey};
 use borough_proto::query::Projection;
 use borough_proto::query::expansion::Expansion;

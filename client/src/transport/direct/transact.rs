@@ -1,7 +1,7 @@
 //! Transactions, snapshots and deletions in steps.
 
 use borough_proto::error::Problem;
-use borough_proto::exchange::costly;
+use borough_proto::exchange::reader::costly;
 use borough_proto::http_api::{
     DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp,
 };

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Client, Error};
 use borough_proto::http_api::{Collection, CollectionPatch};
+use borough_proto::query::definition::is_same_index;
 use serde_json::{Value, json};
 
 use super::rows::Destination;
@@ -153,7 +154,7 @@ async fn check_indexes(admin: &Admin, Destination { name, indexes, .. }: &Destin
         for existing in admin.indexes(name).await? {
             ensure!(
                 indexes.iter().all(|index| index.name != existing.name
-                    || index.definition.is_same_as(&existing.definition())),
+                    || is_same_index(&index.definition, &existing.definition())),
                 "index {} of {name} has another definition than in the export: delete the index first",
                 existing.name
             );

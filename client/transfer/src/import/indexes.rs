@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Error};
 use borough_proto::escape;
+use borough_proto::query::definition::is_same_index;
 
 use super::report::Report;
 use super::rows::Destination;
@@ -38,7 +39,7 @@ pub async fn restore(
         };
         let index = found?;
         ensure!(
-            index.definition().is_same_as(definition),
+            is_same_index(&index.definition(), definition),
             "{title} has another definition than in the export"
         );
         for warning in &index.warnings {

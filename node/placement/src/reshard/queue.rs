@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use borough_proto::limits::SHARDS_MAX;
+use borough_proto::query::writes::hint::explanation_of;
 use borough_proto::shard_count::{SplitRules, limit_factor_min};
 use borough_proto::wire::reshard_change::Start;
 use borough_proto::wire::{self, NodeState, OperationState, ReplicaRole};
@@ -72,7 +73,7 @@ pub(super) struct History<'a> {
 
 /// A restore cancels a split too, but leaves a reason.
 fn is_cancelled_by_operator(operation: &wire::Operation) -> bool {
-    operation.state() != OperationState::Failed && operation.explanation().is_none()
+    operation.state() != OperationState::Failed && explanation_of(&operation).is_none()
 }
 
 impl<'a> History<'a> {
@@ -110,7 +111,7 @@ impl<'a> History<'a> {
 
     fn failure(&self, shard: u32) -> Option<String> {
         let (last, _) = self.setbacks.get(&shard)?;
-        Some(format!("operation {} has failed: {}", last.id, last.explanation()?))
+        Some(format!("operation {} has failed: {}", last.id, explanation_of(&last)?))
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use borough_proto::query::writes::hint::explanation_of;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::revival_change::{Action, Start, Switch};
 use borough_proto::wire::{MoveStep, OperationState, ReplicaRole};
@@ -203,7 +204,7 @@ fn splits_and_moves_give_way() {
     assert_eq!(steps, [MoveStep::Dropped, MoveStep::Undoing, MoveStep::Copying]);
     assert_eq!([1, 2].map(|shard| cluster.nodes_of(shard)), [[3, 4, 5], [3, 4, 1]]);
     assert_eq!(cluster.0.operations[1].state(), OperationState::Failed);
-    assert_eq!(cluster.0.operations[1].explanation().unwrap(), "a revival has begun");
+    assert_eq!(explanation_of(&cluster.0.operations[1]).unwrap(), "a revival has begun");
     assert!(cluster.change(split()).refused.contains("revived"));
 }
 

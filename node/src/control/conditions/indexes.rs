@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::conditions::{Condition, DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR, Kind};
 use borough_proto::format::Feature;
+use borough_proto::query::definition::doubt_of;
 use borough_proto::query::rules;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 
@@ -133,7 +134,7 @@ fn unsafe_cascades(map: &wire::ClusterMap) -> Vec<Condition> {
 fn mistaken_paths(map: &wire::ClusterMap) -> Vec<Condition> {
     let mut of_indexes = BTreeMap::<u32, Vec<(String, String)>>::new();
     for index in &map.indexes {
-        if let Some(doubt) = index.doubt() {
+        if let Some(doubt) = doubt_of(&index) {
             of_indexes.entry(index.collection).or_default().push((index.label(map), doubt));
         }
     }

@@ -11,7 +11,9 @@ use borough_proto::exchange::memory::{
     DOCUMENT_REPLY_BYTES, PAGE_EXCESS_BYTES, expected_of_query, page_bytes,
 };
 use borough_proto::limits::PAGE_SIZE_DEFAULT;
-use borough_proto::wire::{self, Fault, FaultCode, data_reply::Result as Answer};
+use borough_proto::query::search::has_terms_of;
+use borough_proto::wire::data_reply::Result as Answer;
+use borough_proto::wire::{self, Fault, FaultCode};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -116,7 +118,7 @@ impl Reading<'_> {
             && let Some(index) = map.index_or_successor(scan.index)
         {
             let is_replaced = std::mem::replace(&mut scan.index, index.id) != index.id;
-            if scan.select.as_ref().is_some_and(|select| !select.has_terms_of(index)) {
+            if scan.select.as_ref().is_some_and(|select| !has_terms_of(&select, index)) {
                 let detail = format!(
                     "index {} splits these words differently from data format 7; try again, or upgrade this router or client",
                     index.name

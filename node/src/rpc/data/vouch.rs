@@ -2,9 +2,9 @@
 
 use std::iter;
 
-use borough_proto::exchange::fence::Run;
-use borough_proto::wire::{self, data_request::Op};
-use borough_proto::{ClusterMap, GroupId, NodeId, ShardId};
+use borough_proto::run::Run;
+use borough_proto::wire::data_request::Op;
+use borough_proto::{ClusterMap, GroupId, NodeId, ShardId, wire};
 
 use super::is_linearizable;
 use crate::fault::planted;
@@ -48,7 +48,7 @@ pub(super) fn discard(mut message: wire::DataRequests) -> wire::DataRequests {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::fence::Lineage;
+    use borough_proto::run::Lineage;
 
     use super::*;
 

@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use borough_proto::cluster_map::required_epoch;
 use borough_proto::exchange::costly::check_request;
 use borough_proto::limits::PAGE_BYTES_MAX;
+use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
-use borough_proto::wire::{self, Fault, FaultCode, data_reply::Result as Answer};
+use borough_proto::wire::{self, Fault, FaultCode};
 use borough_proto::write::delete_all;
 use borough_proto::{ClusterMap, CollectionId, format};
 use prost::Message as _;
@@ -16,7 +18,8 @@ use super::RequestMemory;
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
-use crate::state::{self, index::Indexes, index::Survey};
+use crate::state;
+use crate::state::index::{Indexes, Survey};
 use crate::subscriptions::Subscription;
 use crate::transactions::{self, Host, Leader, backfill, erase, participant};
 
@@ -34,7 +37,7 @@ pub(super) async fn serve_write(
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
     // Check leadership first, because a follower's reasons to refuse need not apply to the leader.
     let leader = Leader::new(node, shard)?.on_behalf_of(room.caller);
-    // See `delete_all::required_epoch`.
+    // See `required_epoch`.
     if command.map_epoch > map.epoch() {
         return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
     }
@@ -304,7 +307,7 @@ mod tests {
         request.erase = true;
         let (_, erase) = delete_all::unit_with(&new, delete_all::Scope::Known, "a", None, request).unwrap();
         let mut sent = command(0, vec![erase]);
-        sent.map_epoch = delete_all::required_epoch(&new, &sent.units);
+        sent.map_epoch = required_epoch(&new, &sent.units);
         let covers_deleted = async |map: Arc<ClusterMap>| {
             assert!(alone.node.map.offer(Arc::clone(&map)));
             let (shard, deadline) = (alone.shard.clone(), background_deadline());

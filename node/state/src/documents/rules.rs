@@ -4,6 +4,7 @@
 //! fails several rules is refused with the name that sorts first.
 
 use borough_proto::query::row::Source;
+use borough_proto::query::rules::failed_within;
 use borough_proto::wire::{self, OpStatus};
 
 use super::record::Record;
@@ -17,7 +18,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let document =
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
         let share = self.entry.budget.for_write(record.body.len(), false);
-        let failed = rules.failed_within(document, &share.work);
+        let failed = failed_within(&rules, document, &share.work);
         self.entry.budget.settle(&share)?;
         let Some((rule, misread)) = failed else { return Ok(()) };
         let reply = wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) };

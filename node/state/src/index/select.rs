@@ -15,6 +15,7 @@ use std::sync::Arc;
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::query::row::{self, invert};
 use borough_proto::query::search::{Fold, Refinement};
+use borough_proto::query::words::is_overflow;
 use borough_proto::query::{Invalid, global};
 use borough_proto::wire;
 use borough_proto::work::Work;
@@ -499,7 +500,7 @@ impl Merge {
         }
         let overflows = record.is_none()
             && self.selector.words().is_some()
-            && key.strip_suffix(rest).is_some_and(wire::WordRows::is_overflow);
+            && key.strip_suffix(rest).is_some_and(is_overflow);
         let stored: Bytes;
         let (key, record) = match record {
             Some(record) => (key, record),

@@ -4,7 +4,8 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use borough_proto::format::Feature;
-use borough_proto::subscription::{event_number, job, position_of};
+use borough_proto::query::job;
+use borough_proto::subscription::{event_number, position_of};
 use borough_proto::wire::{self, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use borough_proto::format::Feature;
-use borough_proto::subscription::job;
+use borough_proto::query::job;
 use borough_proto::time::Time;
 use borough_proto::wire::{self, ChangeRecord};
 

@@ -14,8 +14,9 @@ use std::ops::Bound;
 
 use borough_proto::format::Feature;
 use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::query::job;
 use borough_proto::query::row::Source;
-use borough_proto::subscription::{event_number, job};
+use borough_proto::subscription::event_number;
 use borough_proto::time::Time;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
 use bytes::Bytes;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::subscription::job;
+use borough_proto::query::job;
 use borough_proto::time::Time;
 use borough_proto::wire::ChangeRecord;
 use bytes::Bytes;

@@ -1,6 +1,7 @@
 //! What a refusal stores about a path that lacks its leading dot, in each data format.
 
 use borough_proto::format::{V5, V6};
+use borough_proto::query::rules::define_in;
 use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 use serde_json::json;
@@ -38,7 +39,7 @@ fn format_5_stores_a_sentence_and_format_6_a_code() {
             shard.op(0, put("a", ORDER));
             let rules = Vec::from_iter(rule.map(str::to_owned));
             let mut entry = wire::Command { format, ..budgeted(None, &rules, vec![keyed(op.clone())]) };
-            entry.rules.values_mut().for_each(|rules| rules.define_in(format, None));
+            entry.rules.values_mut().for_each(|rules| define_in(rules, format, None));
             let reply = shard.apply(entry).units.remove(0).ops.remove(0);
             assert_eq!(reply.status(), status, "{op:?}");
             assert_eq!(stores(&shard, "is taken as plain member names"), format == V5, "{op:?}");

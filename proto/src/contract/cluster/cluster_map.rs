@@ -387,6 +387,15 @@ fn replace<T, K: Ord>(items: &mut Vec<T>, removed: Vec<K>, new: Vec<T>, id: impl
     items.sort_by_key(id);
 }
 
+/// The epoch of the map that a leader must have reached to take `units`. An erasure does not list the collections that
+/// its sender knows as deleted, and a leader with an older map would not cover them either.
+pub fn required_epoch(map: &ClusterMap, units: &[wire::Unit]) -> u64 {
+    match units.first().and_then(|unit| unit.ops.first()?.action.as_ref()) {
+        Some(wire::op::Action::DeleteAll(all)) if all.erase => map.epoch(),
+        _ => 0,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -2,6 +2,8 @@
 //!
 //! Changing this function would move every document of every cluster, so it is fixed by test vectors.
 
+use std::ops::RangeInclusive;
+
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The place of `id` in the 64-bit hash space (XXH3, seed 0, over the id's UTF-8 bytes).
@@ -21,6 +23,19 @@ pub fn ranges(count: u32) -> Vec<(u64, u64)> {
             (bound(index) as u64, (bound(index + 1) - 1) as u64)
         })
         .collect()
+}
+
+impl crate::wire::CopyRecord {
+    /// The hashes whose shards need this record. A document or an event has one.
+    pub fn hashes(&self) -> RangeInclusive<u64> {
+        match &self.idempotency {
+            Some(record) => record.first..=record.last,
+            None => {
+                let hash = self.backlog.as_ref().map_or_else(|| hash_id(&self.id), |change| change.hash);
+                hash..=hash
+            }
+        }
+    }
 }
 
 #[cfg(test)]

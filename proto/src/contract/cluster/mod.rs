@@ -3,11 +3,16 @@
 pub mod cluster_map;
 pub mod format;
 pub mod id;
+mod index;
 pub mod key;
 #[doc(hidden)]
 pub mod membership;
+pub mod reference;
 pub mod replicas;
 mod restore;
+pub mod run;
 #[doc(hidden)]
 pub mod shard_count;
 pub mod standby;
+pub mod token;
+pub mod unconfirmed;

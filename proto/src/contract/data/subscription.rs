@@ -1,10 +1,5 @@
 //! What routers and nodes share about subscriptions: valid definitions, event numbers and ack ids.
 
-/// When a document's delayed job is due, and which document a job belongs to.
-pub mod job {
-    pub use crate::query::job::*; // Released path
-}
-
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::BytesMut;

@@ -120,6 +120,14 @@ impl wire::Fault {
             | Code::Unspecified => RetryAdvice::Never,
         }
     }
+
+    /// The reply would exceed the caller's credit.
+    #[doc(hidden)]
+    pub fn needs_credit(bytes: usize) -> Self {
+        let fault =
+            Self::new(wire::FaultCode::Busy, "the reply needs more memory than the router has reserved");
+        Self { needs_bytes: bytes as u64, ..fault }
+    }
 }
 
 impl wire::Op {
@@ -168,6 +176,22 @@ impl wire::Op {
             _ => (std::slice::from_ref(&self.collection), &[]),
         };
         first.iter().chain(second).copied()
+    }
+
+    /// Whether it removes the expiry time that a patch, an add or an update would keep.
+    pub fn clears_expiry(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.no_expiry)
+    }
+
+    /// Whether it may store a document, to which rules apply.
+    pub fn stores(&self) -> bool {
+        use wire::op::Action;
+        match self.action {
+            Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_)) => true,
+            Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => {
+                false
+            }
+        }
     }
 }
 

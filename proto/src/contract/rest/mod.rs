@@ -3,6 +3,7 @@
 pub mod error;
 pub mod etags;
 pub mod http_api;
+pub mod invalid;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;

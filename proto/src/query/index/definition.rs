@@ -13,83 +13,54 @@ use crate::limits::{
 use crate::query::{Expression, Invalid, path, rules};
 use crate::wire::{self, FieldKind};
 
-impl IndexDefinition {
-    /// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written, and a
-    /// `folding` that one of them leaves open.
-    pub fn is_same_as(&self, other: &Self) -> bool {
-        let [own, theirs] = [self, other].map(|one| one.condition.as_deref().unwrap_or_default());
-        let fields = |one: &Self| -> Vec<_> {
-            let respelled = |own: &IndexField| IndexField {
-                field: path::canonical(&own.field).into_owned(),
-                ..own.clone()
-            };
-            one.fields.iter().map(respelled).collect()
-        };
-        (fields(self), self.unique, self.scope) == (fields(other), other.unique, other.scope)
-            && rules::is_same(own, theirs)
-            && self.folding.zip(other.folding).is_none_or(|(own, theirs)| own == theirs)
-    }
+/// Whether both define the same index. Unlike `==`, it disregards how paths and `where` are written, and a
+/// `folding` that one of them leaves open.
+pub fn is_same_index(definition: &IndexDefinition, other: &IndexDefinition) -> bool {
+    let [own, theirs] = [definition, other].map(|one| one.condition.as_deref().unwrap_or_default());
+    let fields = |one: &IndexDefinition| -> Vec<_> {
+        let respelled =
+            |own: &IndexField| IndexField { field: path::canonical(&own.field).into_owned(), ..own.clone() };
+        one.fields.iter().map(respelled).collect()
+    };
+    (fields(definition), definition.unique, definition.scope) == (fields(other), other.unique, other.scope)
+        && rules::is_same(own, theirs)
+        && definition.folding.zip(other.folding).is_none_or(|(own, theirs)| own == theirs)
+}
 
-    /// As backups and exports have it. They name only the folding of all alphabets, so that earlier releases read the rest.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn archived(self) -> Self {
-        Self { folding: self.folding.filter(|&folding| folding != Folding::Ascii), ..self }
+/// A new index in a cluster with this data format. It records the format only if its meaning can depend on that,
+/// so that older releases can restore the backups of the others.
+#[doc(hidden)]
+pub fn define_index(mut definition: IndexDefinition, format: u32) -> wire::IndexInfo {
+    if !Feature::UnicodeFolding.is_in(format) {
+        definition.folding.get_or_insert(Folding::Ascii);
     }
-
-    /// The reverse of [`Self::archived`].
-    #[doc(hidden)]
-    #[must_use]
-    pub fn restored(self) -> Self {
-        let ignores_case = self.fields.iter().any(|field| field.ignore_case);
-        Self { folding: self.folding.or(ignores_case.then_some(Folding::Ascii)), ..self }
+    let is_doubtful =
+        |path: &str| path::doubt_field(path).is_some() || (definition.unique && path.contains('.'));
+    let written = || definition.fields.iter().map(|field| field.field.as_str());
+    let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
+    let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
+    let index = wire::IndexInfo::from(definition);
+    if Feature::IdOrder.is_in(format) && condition_bounds_id(&index) {
+        let defined_in = rules::text_bounds(&index.condition, format).unwrap_or(Feature::IdOrder.format());
+        return wire::IndexInfo { defined_in, literal_paths, ..index };
+    }
+    if Feature::VersionedDefinitions.is_in(format) && (has_doubtful || literal_paths || index.is_extended()) {
+        wire::IndexInfo { defined_in: crate::format::of_new_definitions(format), literal_paths, ..index }
+    } else {
+        index
     }
 }
 
-impl wire::IndexInfo {
-    /// A new index in a cluster with this data format. It records the format only if its meaning can depend on that,
-    /// so that older releases can restore the backups of the others.
-    #[doc(hidden)]
-    pub fn defined(mut definition: IndexDefinition, format: u32) -> Self {
-        if !Feature::UnicodeFolding.is_in(format) {
-            definition.folding.get_or_insert(Folding::Ascii);
-        }
-        let is_doubtful =
-            |path: &str| path::doubt_field(path).is_some() || (definition.unique && path.contains('.'));
-        let written = || definition.fields.iter().map(|field| field.field.as_str());
-        let has_doubtful = written().any(|path| !path::is_extended(path) && is_doubtful(path));
-        let literal_paths = !has_doubtful && written().any(|path| is_doubtful(&path::canonical(path)));
-        let index = Self::from(definition);
-        if Feature::IdOrder.is_in(format) && index.bounds_id() {
-            let defined_in =
-                rules::text_bounds(&index.condition, format).unwrap_or(Feature::IdOrder.format());
-            return Self { defined_in, literal_paths, ..index };
-        }
-        if Feature::VersionedDefinitions.is_in(format)
-            && (has_doubtful || literal_paths || index.is_extended())
-        {
-            Self { defined_in: crate::format::of_new_definitions(format), literal_paths, ..index }
-        } else {
-            index
-        }
-    }
+/// Whether its condition may mean something else in a query that pages by id.
+pub(crate) fn condition_bounds_id(index: &wire::IndexInfo) -> bool {
+    !index.condition.is_empty() && Expression::parse(&index.condition).is_ok_and(|own| own.bounds_id())
+}
 
-    /// Whether its condition may mean something else in a query that pages by id.
-    pub(crate) fn bounds_id(&self) -> bool {
-        !self.condition.is_empty() && Expression::parse(&self.condition).is_ok_and(|own| own.bounds_id())
-    }
-
-    /// Whether it refuses the documents in which it would misread a field.
-    pub(crate) fn checks_paths(&self) -> bool {
-        Feature::PathChecks.is_in(self.defined_in) && !self.literal_paths
-    }
-
-    /// Explains the first of its paths that looks mistaken.
-    #[doc(hidden)]
-    pub fn doubt(&self) -> Option<String> {
-        let mut fields = self.fields.iter().filter(|_| !self.literal_paths);
-        fields.find_map(|field| path::doubt_field(&field.path)).or_else(|| rules::doubt(&self.condition))
-    }
+/// Explains the first of its paths that looks mistaken.
+#[doc(hidden)]
+pub fn doubt_of(index: &wire::IndexInfo) -> Option<String> {
+    let mut fields = index.fields.iter().filter(|_| !index.literal_paths);
+    fields.find_map(|field| path::doubt_field(&field.path)).or_else(|| rules::doubt(&index.condition))
 }
 
 /// Checks that `index` may be added to `map`. An existing index of the same name is not compared.

@@ -3,7 +3,7 @@
 pub mod conflict;
 pub mod definition;
 pub mod global;
-pub(crate) mod job;
+pub mod job;
 #[doc(hidden)]
 pub mod reference;
 pub mod row;

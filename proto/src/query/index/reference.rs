@@ -42,42 +42,16 @@ impl<'a> Targets<'a> {
     }
 }
 
-impl wire::Reference {
-    /// The key of the target `key`, as a document with the id `own_id` names it.
-    pub fn key_of(&self, own_id: &str, key: &str) -> wire::DocumentKey {
-        let (id, sort) = if self.is_target_sorted { (own_id, Some(key.to_owned())) } else { (key, None) };
-        wire::DocumentKey { collection: self.target, id: id.to_owned(), sort }
-    }
-
-    fn target_in<'a>(&self, json: &'a str) -> Target<'a> {
-        let key = match Value::from_json(json) {
-            Some(Value::Null) => return Target::Nothing,
-            Some(Value::Text(text)) => text,
-            // As in a filter on `id`.
-            Some(Value::Number(number)) if number.fits_counter() => number.to_string().into(),
-            _ => return Target::Impossible,
-        };
-        let bytes_max = if self.is_target_sorted { SORT_BYTES_MAX } else { ID_BYTES_MAX };
-        if (1..=bytes_max).contains(&key.len()) { Target::Key(key) } else { Target::Impossible }
-    }
-}
-
-impl wire::IndexInfo {
-    /// Its reference, if shards check that.
-    pub fn enforced(&self) -> Option<&wire::Reference> {
-        self.reference.as_ref().filter(|reference| reference.on_delete() != OnDelete::Unenforced)
-    }
-
-    /// Whether it is a reference whose field lies inside another, so that documents can have [`hidden_keys`].
-    #[doc(hidden)]
-    pub fn has_nested_reference(&self) -> bool {
-        self.reference.is_some() && self.reference_path().contains('.')
-    }
-
-    /// The path of its reference's field.
-    pub fn reference_path(&self) -> &str {
-        self.fields.first().map_or("", |field| field.path.as_str())
-    }
+fn target_in<'a>(reference: &wire::Reference, json: &'a str) -> Target<'a> {
+    let key = match Value::from_json(json) {
+        Some(Value::Null) => return Target::Nothing,
+        Some(Value::Text(text)) => text,
+        // As in a filter on `id`.
+        Some(Value::Number(number)) if number.fits_counter() => number.to_string().into(),
+        _ => return Target::Impossible,
+    };
+    let bytes_max = if reference.is_target_sorted { SORT_BYTES_MAX } else { ID_BYTES_MAX };
+    if (1..=bytes_max).contains(&key.len()) { Target::Key(key) } else { Target::Impossible }
 }
 
 /// What `document`, whose body `lookup` has, names for the reference `info`.
@@ -96,8 +70,10 @@ pub fn targets<'a>(info: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup
         },
     };
     match json.starts_with('[').then(|| path::array(json.as_bytes())).flatten() {
-        Some(elements) => Targets::Many(elements.into_iter().map(|json| reference.target_in(json)).collect()),
-        None => Targets::One(reference.target_in(json)),
+        Some(elements) => {
+            Targets::Many(elements.into_iter().map(|json| target_in(&reference, json)).collect())
+        }
+        None => Targets::One(target_in(&reference, json)),
     }
 }
 
@@ -162,6 +138,6 @@ pub fn array_without(info: &wire::IndexInfo, lookup: &Lookup<'_, '_>, key: &str)
     let unwanted = Target::Key(key.into());
     let Found::Value(json) = *lookup.find_all(&[info.reference_path()]).first()? else { return None };
     let mut elements = path::array(json.as_bytes())?;
-    elements.retain(|&json| reference.target_in(json) != unwanted);
+    elements.retain(|&json| target_in(&reference, json) != unwanted);
     Some(format!("[{}]", elements.join(",")))
 }

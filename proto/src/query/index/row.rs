@@ -16,10 +16,10 @@ use crate::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use crate::key::hash_id;
 use crate::limits::{ARRAY_ELEMENTS_MAX, INDEX_VALUE_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
 use crate::query::expression::encode_id;
-use crate::query::global;
 use crate::query::path::{Found, Lookup, PerPath, mistakes};
+use crate::query::rules::covers_in;
 use crate::query::value::Value;
-use crate::query::words;
+use crate::query::{global, words};
 use crate::wire;
 use crate::work::{TIME, Work};
 
@@ -104,23 +104,6 @@ impl Placed {
     }
 }
 
-impl wire::IndexInfo {
-    /// Whether its rows need claims, so that a write may involve other shards.
-    pub fn has_claims(&self) -> bool {
-        self.unique || self.global
-    }
-
-    /// Whether the rows have this field in the order of ids.
-    pub(crate) fn has_ordered_ids(&self, field: &wire::IndexField) -> bool {
-        self.orders_ids && field.path == "id"
-    }
-
-    /// The most distinct elements of its array field.
-    pub fn elements_max(&self) -> usize {
-        if self.has_claims() { UNIQUE_ARRAY_ELEMENTS_MAX } else { ARRAY_ELEMENTS_MAX }
-    }
-}
-
 /// Reverses the order of encodings, none of which is a prefix of another.
 pub fn invert(encoding: &mut [u8]) {
     encoding.iter_mut().for_each(|byte| *byte = !*byte);
@@ -179,7 +162,7 @@ pub fn rows_in<'a>(
             .map(placed)
             .collect());
     }
-    if !index.covers_in(document, lookup).ok_or(BadValue(0))? {
+    if !covers_in(&index, document, lookup).ok_or(BadValue(0))? {
         return Ok(Vec::new());
     }
     if index.has_words() {

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use crate::decimal::Decimal;
 use crate::format;
 use crate::query::Case;
+use crate::query::language::case::fold_case;
 use crate::time::Time;
 use crate::wire::FieldKind;
 use crate::work::{FOLDED_BYTE, Work};
@@ -76,7 +77,7 @@ impl<'a> Value<'a> {
         if let Self::Text(text) = self
             && case != Case::Exact
         {
-            *text = Cow::Owned(case.fold(text).into_owned());
+            *text = Cow::Owned(fold_case(case, text).into_owned());
         }
     }
 
@@ -98,7 +99,7 @@ impl<'a> Value<'a> {
             Self::Text(text) => {
                 out.push(5);
                 // UTF-8 never contains 0xff, so shifting by one frees 0 for the terminator.
-                out.extend(case.fold(text).bytes().map(|byte| byte + 1));
+                out.extend(fold_case(case, text).bytes().map(|byte| byte + 1));
                 out.push(0);
             }
         }

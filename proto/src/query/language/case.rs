@@ -1,4 +1,4 @@
-//! How an index field, and a query on that field, compare the case of text.
+//! Folds the case of text, for indexes and queries that ignore it.
 //!
 //! Apply folds the values of index rows, so [`Case::Unicode`] is part of data format 8 and must never change (I5). With
 //! the tables of Unicode 14.0, it takes a text's NFD, then the simple case folding of that, and then the NFC. It drops a
@@ -10,73 +10,16 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 
 use self::tables::{COMPOSITES, EXCLUDED};
-use crate::query::{case_folding, words};
-use crate::wire::{self, FieldKind, IndexState};
+use crate::query::{Case, case_folding, words};
 
 const DOT_ABOVE: char = '\u{307}';
 
-/// Texts that are equal in one are also equal in each later one.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Case {
-    #[default]
-    Exact,
-    /// Treats A-Z as a-z.
-    Ascii,
-    /// Ignores case in all alphabets, and how a letter is composed.
-    Unicode,
-}
-
-impl Case {
-    fn of(ignore_case: bool, folds_unicode: bool) -> Self {
-        match (ignore_case, folds_unicode) {
-            (false, _) => Self::Exact,
-            (true, false) => Self::Ascii,
-            (true, true) => Self::Unicode,
-        }
-    }
-
-    /// The one spelling of all texts that equal `text`.
-    pub(crate) fn fold(self, text: &str) -> Cow<'_, str> {
-        match self {
-            Self::Exact => text.into(),
-            Self::Unicode if !text.is_ascii() => fold_unicode(text).into(),
-            Self::Ascii | Self::Unicode => text.to_ascii_lowercase().into(),
-        }
-    }
-}
-
-impl wire::IndexField {
-    pub(crate) fn case(&self) -> Case {
-        Case::of(self.ignore_case, self.folds_unicode)
-    }
-}
-
-impl wire::SortKey {
-    pub(crate) fn case(&self) -> Case {
-        Case::of(self.ignore_case, self.folds_unicode)
-    }
-}
-
-impl wire::Select {
-    pub(crate) fn case(&self, path: &str) -> Case {
-        let is_among = |paths: &[String]| paths.iter().any(|own| own == path);
-        Case::of(is_among(&self.ignore_case), is_among(&self.folds_unicode))
-    }
-}
-
-impl crate::ClusterMap {
-    /// How all queries compare the strings of a field: as its oldest index does. `None` until one of its indexes is ready.
-    pub(crate) fn case_of(&self, collection: u32, path: &str) -> Option<Case> {
-        let mut oldest = None;
-        for index in self.indexes_of(collection) {
-            let is_own = |field: &&wire::IndexField| field.path == path && field.kind() == FieldKind::String;
-            let Some(field) = index.fields.iter().find(is_own) else { continue };
-            oldest = oldest.or(Some(field.case()));
-            if index.state() == IndexState::Ready {
-                return oldest;
-            }
-        }
-        None
+/// The one spelling of all texts that equal `text`.
+pub(crate) fn fold_case(case: Case, text: &str) -> Cow<'_, str> {
+    match case {
+        Case::Exact => text.into(),
+        Case::Unicode if !text.is_ascii() => fold_unicode(text).into(),
+        Case::Ascii | Case::Unicode => text.to_ascii_lowercase().into(),
     }
 }
 
@@ -169,10 +112,10 @@ mod tests {
             ("\u{301}ﬁ²", "\u{341}ﬁ²"),
         ] {
             for text in spellings.split(' ').chain([folded]) {
-                assert_eq!(Case::Unicode.fold(text), folded, "{text}");
+                assert_eq!(fold_case(Case::Unicode, text), folded, "{text}");
             }
         }
-        assert_eq!(Case::Ascii.fold("JÜRGEN"), "jÜrgen");
+        assert_eq!(fold_case(Case::Ascii, "JÜRGEN"), "jÜrgen");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 use crate::format::Feature;
 use crate::limits::PATTERN_PART_CHARS_MAX;
+use crate::query::language::case::fold_case;
 use crate::query::{Case, Invalid, case_folding};
 use crate::work::{PATTERN_BYTE, SEARCHED_BYTE, Work};
 
@@ -89,7 +90,7 @@ impl Pattern {
             source.push(character);
             is_escaped = !is_escaped && character == '\\';
         }
-        Self::parse(&case.fold(&source), self.is_folded).unwrap_or_else(|_| self.clone())
+        Self::parse(&fold_case(case, &source), self.is_folded).unwrap_or_else(|_| self.clone())
     }
 
     /// The least and the greatest text that the row of a match can start with, in an index field with this case. `None`

@@ -9,4 +9,4 @@ pub mod path;
 pub(crate) mod projection;
 pub mod rules;
 pub(crate) mod spelling;
-pub(crate) mod words;
+pub mod words;

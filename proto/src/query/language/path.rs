@@ -3,6 +3,8 @@
 mod lookup;
 pub(crate) mod mistakes;
 mod outline;
+#[cfg(test)]
+mod spelling_tests;
 
 use std::borrow::Cow;
 use std::fmt;

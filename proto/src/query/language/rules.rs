@@ -123,137 +123,81 @@ pub fn check_room(map: &wire::ClusterMap, bytes: usize, member: &str) -> Result<
     Err(Invalid::new(member, detail).limit(CLUSTER_CONDITIONS_BYTES_MAX))
 }
 
-impl wire::IndexInfo {
-    /// Whether the document belongs in the index.
-    pub fn covers(&self, document: Source<'_>) -> bool {
-        self.covers_in(document, &Lookup::new(document.body, &Work::unlimited())) == Some(true)
-    }
-
-    /// `None` if its condition misreads the document.
-    pub(crate) fn covers_in<'a>(&self, document: Source<'a>, lookup: &Lookup<'a, '_>) -> Option<bool> {
-        if self.condition.is_empty() {
-            return Some(true);
-        }
-        holds((&self.condition, self.defined_in), document, lookup).ok()
-    }
+/// Whether the document belongs in the index.
+pub fn covers(index: &wire::IndexInfo, document: Source<'_>) -> bool {
+    covers_in(index, document, &Lookup::new(document.body, &Work::unlimited())) == Some(true)
 }
 
-impl wire::ClusterMap {
-    /// By collection, the number of rules and indexes that need data format 4, if there are any.
-    pub fn format4_definitions(&self) -> BTreeMap<String, u64> {
-        let mut indexes = BTreeMap::<u32, usize>::new();
-        for index in self.indexes.iter().filter(|index| index.is_extended() && index.reference.is_none()) {
-            *indexes.entry(index.collection).or_default() += 1;
-        }
-        let count = |info: &wire::CollectionInfo| {
-            let rules = info.rules.as_ref().map_or(0, |rules| rules.conditions.len());
-            (rules + indexes.get(&info.id).copied().unwrap_or(0)) as u64
-        };
-        let counted = self.collections.iter().map(|info| (info.name.clone(), count(info)));
-        counted.filter(|(_, count)| *count > 0).collect()
+/// `None` if its condition misreads the document.
+pub(crate) fn covers_in<'a>(
+    index: &wire::IndexInfo,
+    document: Source<'a>,
+    lookup: &Lookup<'a, '_>,
+) -> Option<bool> {
+    if index.condition.is_empty() {
+        return Some(true);
     }
+    holds((&index.condition, index.defined_in), document, lookup).ok()
 }
 
-impl wire::Op {
-    /// Whether it may store a document, to which rules apply.
-    pub fn stores(&self) -> bool {
-        use wire::op::Action;
-        match self.action {
-            Some(Action::Put(_) | Action::Merge(_) | Action::Add(_) | Action::Update(_)) => true,
-            Some(Action::Delete(_) | Action::DeleteAll(_) | Action::Check(_) | Action::Reindex(_)) | None => {
-                false
-            }
-        }
+/// # Errors
+/// The first rule that is wrong, or the limit on their number.
+pub fn validate_rules(rules: &wire::Rules) -> Result<(), Invalid> {
+    if rules.conditions.len() > RULES_MAX {
+        let detail = format!("a collection can have at most {RULES_MAX} rules");
+        return Err(Invalid::new("rules", detail).limit(RULES_MAX));
     }
+    if rules.names.len() != rules.conditions.len() {
+        return Err(Invalid::new("rules", "each name needs one condition"));
+    }
+    rules.pairs().try_for_each(|(name, condition)| {
+        validate_name(name, "rules")?;
+        parse(condition, &format!("rules.{name}")).map(drop)
+    })
 }
 
-impl From<BTreeMap<String, String>> for wire::Rules {
-    fn from(rules: BTreeMap<String, String>) -> Self {
-        let (names, conditions) = rules.into_iter().unzip();
-        Self { names, conditions, defined_in: Vec::new() }
-    }
+/// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
+#[doc(hidden)]
+pub fn define_in(rules: &mut wire::Rules, format: u32, current: Option<&wire::Rules>) {
+    let defined_in = |(name, condition): (&String, &String)| {
+        let mut kept = current.into_iter().flat_map(wire::Rules::definitions);
+        let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
+        let for_new_rule =
+            || text_bounds(condition, format).unwrap_or(crate::format::of_new_definitions(format));
+        kept.map_or_else(for_new_rule, |(_, (_, format))| format)
+    };
+    let formats: Vec<_> = rules.pairs().map(defined_in).collect();
+    rules.defined_in = if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() };
 }
 
-impl wire::Rules {
-    /// Each rule's name, with its condition and the data format of that.
-    fn definitions(&self) -> impl Iterator<Item = (&str, (&str, u32))> {
-        let formats = self.defined_in.iter().copied().chain(std::iter::repeat(0));
-        self.pairs()
-            .zip(formats)
-            .map(|((name, condition), format)| (name.as_str(), (condition.as_str(), format)))
-    }
+/// Like [`validate_rules`], for an existing collection.
+///
+/// # Errors
+/// Also if a rule compares an indexed array with a value, which has the same result for every document.
+pub fn validate_rules_for(rules: &wire::Rules, map: &ClusterMap, collection: u32) -> Result<(), Invalid> {
+    validate_rules(&rules)?;
+    rules.pairs().try_for_each(|(name, condition)| {
+        let member = format!("rules.{name}");
+        let misuse = arrays::misuse(map, collection, &parse(condition, &member)?);
+        misuse.map_or(Ok(()), |detail| Err(Invalid::new(member, detail)))
+    })
+}
 
-    /// `current`, with the rules named in `changed` as they are here. Those that are not here are removed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn over(&self, current: Option<&Self>, changed: &[String]) -> Self {
-        let is_changed = |name: &str| changed.iter().any(|one| one == name);
-        let kept = current.into_iter().flat_map(Self::definitions).filter(|(name, _)| !is_changed(name));
-        let all: BTreeMap<_, _> =
-            kept.chain(self.definitions().filter(|(name, _)| is_changed(name))).collect();
-        let formats: Vec<u32> = all.values().map(|&(_, format)| format).collect();
-        Self {
-            names: all.keys().map(|&name| name.to_owned()).collect(),
-            conditions: all.values().map(|&(condition, _)| condition.to_owned()).collect(),
-            defined_in: if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() },
-        }
-    }
+/// The first rule, by name, that the document fails.
+pub fn failed_by<'r>(rules: &'r wire::Rules, document: Source<'_>) -> Option<&'r str> {
+    failed_within(rules, document, &Work::unlimited()).map(|(name, _)| name)
+}
 
-    /// Gives the rules the meaning of the cluster's `format`, except those that `current` already has.
-    #[doc(hidden)]
-    pub fn define_in(&mut self, format: u32, current: Option<&Self>) {
-        let defined_in = |(name, condition): (&String, &String)| {
-            let mut kept = current.into_iter().flat_map(Self::definitions);
-            let kept = kept.find(|&(own, (text, _))| own == name && text == condition);
-            let for_new_rule =
-                || text_bounds(condition, format).unwrap_or(crate::format::of_new_definitions(format));
-            kept.map_or_else(for_new_rule, |(_, (_, format))| format)
-        };
-        let formats: Vec<_> = self.pairs().map(defined_in).collect();
-        self.defined_in = if formats.iter().any(|&format| format > 0) { formats } else { Vec::new() };
-    }
-
-    /// The first rule, by name, that the document fails.
-    pub fn failed_by(&self, document: Source<'_>) -> Option<&str> {
-        self.failed_within(document, &Work::unlimited()).map(|(name, _)| name)
-    }
-
-    /// The same, as part of `work`. It also explains a path, if that is the cause.
-    #[doc(hidden)]
-    pub fn failed_within(&self, document: Source<'_>, work: &Work) -> Option<(&str, Option<wire::Hint>)> {
-        let lookup = Lookup::new(document.body, work);
-        let mut results = self.definitions().map(|(name, rule)| (name, holds(rule, document, &lookup)));
-        results.find(|(_, result)| *result != Ok(true)).map(|(name, result)| (name, result.err()))
-    }
-
-    /// # Errors
-    /// The first rule that is wrong, or the limit on their number.
-    pub fn validate(&self) -> Result<(), Invalid> {
-        if self.conditions.len() > RULES_MAX {
-            let detail = format!("a collection can have at most {RULES_MAX} rules");
-            return Err(Invalid::new("rules", detail).limit(RULES_MAX));
-        }
-        if self.names.len() != self.conditions.len() {
-            return Err(Invalid::new("rules", "each name needs one condition"));
-        }
-        self.pairs().try_for_each(|(name, condition)| {
-            validate_name(name, "rules")?;
-            parse(condition, &format!("rules.{name}")).map(drop)
-        })
-    }
-
-    /// Like [`Self::validate`], for an existing collection.
-    ///
-    /// # Errors
-    /// Also if a rule compares an indexed array with a value, which has the same result for every document.
-    pub fn validate_for(&self, map: &ClusterMap, collection: u32) -> Result<(), Invalid> {
-        self.validate()?;
-        self.pairs().try_for_each(|(name, condition)| {
-            let member = format!("rules.{name}");
-            let misuse = arrays::misuse(map, collection, &parse(condition, &member)?);
-            misuse.map_or(Ok(()), |detail| Err(Invalid::new(member, detail)))
-        })
-    }
+/// The same, as part of `work`. It also explains a path, if that is the cause.
+#[doc(hidden)]
+pub fn failed_within<'r>(
+    rules: &'r wire::Rules,
+    document: Source<'_>,
+    work: &Work,
+) -> Option<(&'r str, Option<wire::Hint>)> {
+    let lookup = Lookup::new(document.body, work);
+    let mut results = rules.definitions().map(|(name, rule)| (name, holds(rule, document, &lookup)));
+    results.find(|(_, result)| *result != Ok(true)).map(|(name, result)| (name, result.err()))
 }
 
 #[cfg(test)]
@@ -261,6 +205,7 @@ mod tests {
     use super::*;
     use crate::format;
     use crate::http_api::{IndexDefinition, IndexField};
+    use crate::query::definition::{define_index, doubt_of};
     use crate::query::row::{claims_of, rows};
 
     fn document(body: &str) -> Source<'_> {
@@ -288,10 +233,10 @@ mod tests {
         for condition in [r#"id != "1""#, r#"NOT items[].sku:"b""#] {
             let named = |name: &str| (name.to_owned(), condition.to_owned());
             let (mut old, mut both) = (rules([named("a")]), rules([named("a"), named("b")]));
-            old.define_in(format::V4, None);
-            assert_eq!((old.failed_by(cart), old.defined_in.len()), (None, 0), "{condition}");
-            both.define_in(format::V5, Some(&old));
-            assert_eq!(both.failed_by(cart), Some("b"), "{condition}");
+            define_in(&mut old, format::V4, None);
+            assert_eq!((failed_by(&old, cart), old.defined_in.len()), (None, 0), "{condition}");
+            define_in(&mut both, format::V5, Some(&old));
+            assert_eq!(failed_by(&both, cart), Some("b"), "{condition}");
         }
     }
 
@@ -308,7 +253,7 @@ mod tests {
             (on(r#".["emails[0]"]"#), false),
             (on("tags[0]"), false),
         ] {
-            let refuses = |format| rows(&wire::IndexInfo::defined(definition.clone(), format), user).is_err();
+            let refuses = |format| rows(&define_index(definition.clone(), format), user).is_err();
             assert_eq!([format::V4, format::V5].map(refuses), [false, is_refused], "{definition:?}");
         }
     }
@@ -329,12 +274,11 @@ mod tests {
             ("$.email", r#"{"email":"x","$":{}}"#, false),
         ] {
             let plain = IndexDefinition::new([IndexField::string(path)]);
-            let refuses = |definition, format| {
-                rows(&wire::IndexInfo::defined(definition, format), document(body)).is_err()
-            };
+            let refuses =
+                |definition, format| rows(&define_index(definition, format), document(body)).is_err();
             let unique = [format::V4, format::V5].map(|format| refuses(plain.clone().unique(), format));
             assert_eq!(unique, [false, is_refused], "{path} in {body}");
-            assert!(!is_refused || wire::IndexInfo::from(plain.clone()).doubt().is_some(), "{path}");
+            assert!(!is_refused || doubt_of(&wire::IndexInfo::from(plain.clone())).is_some(), "{path}");
             assert!(!refuses(plain, format::V5), "{path}");
         }
     }
@@ -344,7 +288,7 @@ mod tests {
         let visit = document(r#"{"at":"2026-03-01 05:00:00 -0300 -03","city":"İzmir"}"#);
         let count = |definition: IndexDefinition| {
             [format::V4, format::V5].map(|format| {
-                rows(&wire::IndexInfo::defined(definition.clone(), format), visit).ok().map(|rows| rows.len())
+                rows(&define_index(definition.clone(), format), visit).ok().map(|rows| rows.len())
             })
         };
         assert_eq!(count(IndexDefinition::new([IndexField::timestamp("at")])), [None, Some(1)]);
@@ -360,8 +304,8 @@ mod tests {
         for (body, holds) in
             [(r#"{"at":"2026-03-01T09:00:00Z"}"#, true), (r#"{"at":"2026-03-01T07:00:00Z"}"#, false)]
         {
-            assert_eq!(rules.failed_by(document(body)).is_none(), holds, "{body}");
-            assert_eq!(index.covers(document(body)), holds, "{body}");
+            assert_eq!(failed_by(&rules, document(body)).is_none(), holds, "{body}");
+            assert_eq!(covers(&index, document(body)), holds, "{body}");
         }
     }
 
@@ -369,11 +313,11 @@ mod tests {
     fn refusals_name_the_rule_or_the_limit() {
         let one = |name: &str, condition: &str| rules([(name.to_owned(), condition.to_owned())]);
         let many = |count: usize| rules((0..count).map(|number| (format!("r{number}"), "a = 1".to_owned())));
-        assert_eq!(many(RULES_MAX).validate(), Ok(()));
-        assert_eq!(many(RULES_MAX + 1).validate().unwrap_err().limit, Some(RULES_MAX));
-        assert_eq!(one("no name", "a = 1").validate().unwrap_err().field, "rules");
+        assert_eq!(validate_rules(&many(RULES_MAX)), Ok(()));
+        assert_eq!(validate_rules(&many(RULES_MAX + 1)).unwrap_err().limit, Some(RULES_MAX));
+        assert_eq!(validate_rules(&one("no name", "a = 1")).unwrap_err().field, "rules");
         for condition in ["", "a >", &format!("a = 1{}", " ".repeat(CONDITION_BYTES_MAX))] {
-            assert_eq!(one("r", condition).validate().unwrap_err().field, "rules.r");
+            assert_eq!(validate_rules(&one("r", condition)).unwrap_err().field, "rules.r");
         }
         let info = wire::CollectionInfo { rules: Some(one("r", "a = 1")), ..Default::default() };
         let map = wire::ClusterMap { collections: vec![info], ..Default::default() };
@@ -405,7 +349,7 @@ mod tests {
         for number in 0..200 {
             let condition = format!("a = {number} OR b = \"{}\"", "x".repeat(4000));
             let index = wire::IndexInfo { condition, ..Default::default() };
-            assert_eq!(index.covers(document(r#"{"a":150}"#)), number == 150);
+            assert_eq!(covers(&index, document(r#"{"a":150}"#)), number == 150);
         }
         let kept = PARSED.with_borrow(|parsed| parsed.by_text.keys().map(String::len).sum::<usize>());
         assert!(kept <= PARSED_BYTES_MAX + CONDITION_BYTES_MAX, "{kept}");

@@ -43,56 +43,49 @@ mod tests;
 pub(crate) use self::field::{add_field, string};
 pub(crate) use self::normal::{class_of, decomposed};
 pub(crate) use self::query::{Query, WHOLE};
-pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, rows, wanted};
+pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, require_whole_words, rows, wanted};
+pub use self::summary::{is_overflow, rules_out};
 
 use self::tables::{COMPOSED, IN_WORDS, MARKS, REPLACED};
 use crate::format::Feature;
 use crate::query::case_folding;
 use crate::wire::Tokenizer;
 
-impl Tokenizer {
-    /// The tokenizer that conditions and new indexes use in this data format.
-    #[doc(hidden)]
-    pub fn of_format(format: u32) -> Self {
-        if Feature::NormalizedWords.is_in(format) { Self::Format7 } else { Self::Format6 }
+/// Appends the words of a field's text, each followed by a space. Returns the number of bytes that it read again.
+fn split_with(tokenizer: Tokenizer, text: &str, out: &mut String) -> usize {
+    out.reserve(text.len() + 1);
+    if tokenizer == Tokenizer::Format7 {
+        return normal::split(text, out);
     }
+    split(text, out);
+    0
+}
 
-    /// Appends the words of a field's text, each followed by a space. Returns the number of bytes that it read again.
-    fn split(self, text: &str, out: &mut String) -> usize {
-        out.reserve(text.len() + 1);
-        if self == Self::Format7 {
-            return normal::split(text, out);
+fn is_run(tokenizer: Tokenizer, word: &str) -> bool {
+    word.starts_with(|first| is_paired(tokenizer, first))
+}
+
+fn is_paired(tokenizer: Tokenizer, character: char) -> bool {
+    script_of(tokenizer, character) != Script::Spaced
+}
+
+fn script_of(tokenizer: Tokenizer, character: char) -> Script {
+    match u32::from(character) {
+        ..0xe00 => Script::Spaced,
+        0xe00..=0xe7f
+        | 0x1100..=0x11ff
+        | 0x3000..=0x9fff
+        | 0xa960..=0xa97f
+        | 0xac00..=0xd7ff
+        | 0xf900..=0xfaff
+        | 0x1aff0..=0x1b16f
+        | 0x20000..=0x3ffff => Script::Paired,
+        0xe80..=0xeff | 0x1000..=0x109f | 0x1780..=0x17ff | 0xa9e0..=0xa9ff | 0xaa60..=0xaa7f
+            if tokenizer == Tokenizer::Format7 =>
+        {
+            Script::PairedFromFormat7
         }
-        split(text, out);
-        0
-    }
-
-    fn is_run(self, word: &str) -> bool {
-        word.starts_with(|first| self.is_paired(first))
-    }
-
-    fn is_paired(self, character: char) -> bool {
-        self.script(character) != Script::Spaced
-    }
-
-    fn script(self, character: char) -> Script {
-        match u32::from(character) {
-            ..0xe00 => Script::Spaced,
-            0xe00..=0xe7f
-            | 0x1100..=0x11ff
-            | 0x3000..=0x9fff
-            | 0xa960..=0xa97f
-            | 0xac00..=0xd7ff
-            | 0xf900..=0xfaff
-            | 0x1aff0..=0x1b16f
-            | 0x20000..=0x3ffff => Script::Paired,
-            0xe80..=0xeff | 0x1000..=0x109f | 0x1780..=0x17ff | 0xa9e0..=0xa9ff | 0xaa60..=0xaa7f
-                if self == Self::Format7 =>
-            {
-                Script::PairedFromFormat7
-            }
-            _ => Script::Spaced,
-        }
+        _ => Script::Spaced,
     }
 }
 
@@ -156,7 +149,7 @@ impl Splitter<'_> {
         if self
             .base
             .replace(character)
-            .is_some_and(|base| self.tokenizer.script(base) != self.tokenizer.script(character))
+            .is_some_and(|base| script_of(self.tokenizer, base) != script_of(self.tokenizer, character))
         {
             self.out.push(' ');
         }

@@ -45,10 +45,13 @@ pub use self::fold::Fold;
 pub(crate) use self::joins::Join;
 pub(crate) use self::key_doubt::KeyDoubt;
 pub(crate) use self::omission::Omission;
+pub(crate) use self::scope::is_complete_for;
+pub(crate) use self::sort::encode_sort_key;
 #[cfg(feature = "exchange")]
 pub(crate) use self::sort::{Best, rounded_up};
 pub(crate) use self::text_times::TextTime;
 pub use self::url::UrlQuery;
+pub use self::words::has_terms_of;
 
 use self::fit::Fit;
 use self::guard::Guard;
@@ -57,16 +60,16 @@ use self::terms::{Key, Terms, only_branch};
 use self::text_times::looks_like_time;
 use self::turns::Turn;
 use self::words::{BY_MATCH, MATCH};
-use crate::ClusterMap;
 use crate::error::{Problem, ProblemType};
-use crate::format;
 use crate::http_api::{QueryPlan, QueryRequest};
 use crate::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use crate::query::filter::{parse_order, within};
 use crate::query::path::{self, Found, Lookup, PerPath};
+use crate::query::planner::checks::{is_open, observe};
 use crate::query::{Expression, Invalid, Projection, row};
 use crate::wire::{self, IndexState, PathCheck, PathUse};
 use crate::work::Work;
+use crate::{ClusterMap, format};
 
 /// Takes the place of the index in the token of a page that was read in the order of keys.
 const BY_KEY: u32 = 0;
@@ -594,7 +597,7 @@ impl Refinement {
         let (is_match, tested) =
             (self.filter.as_ref().is_none_or(holds), self.tested_fields().min(found.len()));
         for check in
-            checks.iter_mut().filter(|check| check.is_open() && (is_match || check.member == "filter"))
+            checks.iter_mut().filter(|check| is_open(&check) && (is_match || check.member == "filter"))
         {
             let known =
                 all.iter().zip(&found).find(|(path, _)| **path == check.path).map(|(_, found)| *found);
@@ -602,7 +605,7 @@ impl Refinement {
                 if is_match {
                     check.extend_search();
                 }
-                check.observe(&lookup, at_path, all.get(..tested).unwrap_or_default());
+                observe(check, &lookup, at_path, all.get(..tested).unwrap_or_default());
             }
         }
         if !is_match || work.is_exhausted() {

@@ -14,13 +14,6 @@ use crate::work::Work;
 use crate::write::{raw_bytes, ttl};
 use crate::{ClusterMap, add, wire};
 
-impl wire::Op {
-    /// Whether it removes the expiry time that a patch, an add or an update would keep.
-    pub fn clears_expiry(&self) -> bool {
-        self.options.as_ref().is_some_and(|options| options.no_expiry)
-    }
-}
-
 /// Parses the `if` of a write.
 ///
 /// # Errors

@@ -17,6 +17,8 @@ pub mod status;
 mod tests;
 pub mod transaction;
 
+pub use self::refusal::refusal_of;
+
 use bytes::Bytes;
 use serde_json::value::RawValue;
 

@@ -69,19 +69,6 @@ pub struct BackupClient {
     patience: Duration,
 }
 
-impl wire::CopyRecord {
-    /// The hashes whose shards need this record. A document or an event has one.
-    pub fn hashes(&self) -> RangeInclusive<u64> {
-        match &self.idempotency {
-            Some(record) => record.first..=record.last,
-            None => {
-                let hash = self.backlog.as_ref().map_or_else(|| hash_id(&self.id), |change| change.hash);
-                hash..=hash
-            }
-        }
-    }
-}
-
 impl BackupClient {
     /// Each call retries for `patience`. A cluster that requires tokens needs a `token` or a certificate, for `admin` or `backup`.
     pub fn new(forwarder: Arc<Forwarder>, token: Option<Secret>, patience: Duration) -> Self {

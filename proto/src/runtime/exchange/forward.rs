@@ -15,11 +15,10 @@ use self::sequence::Sessions;
 use self::tries::Tries;
 use super::pool::{Pool, PoolSettings};
 use super::watch::MapWatch;
-use crate::cluster_map::ClusterMap;
+use crate::cluster_map::{ClusterMap, required_epoch};
 use crate::error::{Outcome, ProblemType};
 use crate::id::{NodeId, ShardId};
 use crate::wire::{self, data_reply, data_request};
-use crate::write::delete_all;
 use crate::{idempotency, units};
 
 mod kept;
@@ -296,7 +295,7 @@ impl Forwarder {
             let (session, units) = (Some(ticket.session()), kept.units());
             wire::Command {
                 age_ms: age_ms(),
-                map_epoch: delete_all::required_epoch(self.watch.topology().map(), &units),
+                map_epoch: required_epoch(self.watch.topology().map(), &units),
                 session,
                 units,
                 knows_references: true,
@@ -354,4 +353,18 @@ pub(super) fn nothing_applied(mut error: ForwardError) -> ForwardError {
 /// Whether any replica may answer.
 fn anyone(freshness: Option<&wire::Freshness>) -> bool {
     freshness.is_some_and(|fresh| fresh.max_stale_ms.is_some() || fresh.min_index.is_some())
+}
+
+/// An error that no node has caused, of a request that has changed nothing.
+pub(crate) fn failure(shard: ShardId, why: Why, detail: &str) -> ForwardError {
+    let retry_after = matches!(why, Why::Overloaded | Why::Contended).then_some(Duration::from_secs(1));
+    ForwardError {
+        shard,
+        node: None,
+        why,
+        outcome: Outcome::NotApplied,
+        detail: detail.to_owned(),
+        retry_after,
+        attempts: 0,
+    }
 }

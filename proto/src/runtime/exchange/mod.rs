@@ -11,6 +11,7 @@ pub mod changes;
 pub mod channel;
 #[doc(hidden)]
 pub mod cluster_time;
+pub mod confirm;
 mod data;
 pub mod fence;
 pub mod forward;

@@ -2,15 +2,15 @@
 //!
 //! If one shard fails, the read fails. There are no partial results.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::{Answer, ForwardError, Forwarder, Why};
 use crate::error::{Outcome, Problem};
+use crate::exchange::forward::failure;
 use crate::{ClusterMap, ShardId, wire};
 
 mod aggregate;
+pub mod costly;
 mod expand;
 mod omission;
 mod pace;
@@ -102,18 +102,5 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         let detail = "too much response data in flight (limits.answer-bytes-max)";
         Err(failure(self.shard_of(&document.id)?, Why::Overloaded, detail))
-    }
-}
-
-pub(super) fn failure(shard: ShardId, why: Why, detail: &str) -> ForwardError {
-    let retry_after = matches!(why, Why::Overloaded | Why::Contended).then_some(Duration::from_secs(1));
-    ForwardError {
-        shard,
-        node: None,
-        why,
-        outcome: Outcome::NotApplied,
-        detail: detail.to_owned(),
-        retry_after,
-        attempts: 0,
     }
 }

@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::exchange::confirm::ask_leaders;
 use borough_proto::http_api::{
     CollectionPatch, DefinitionBatch, DefinitionChange, DefinitionResult, DefinitionResults,
 };
 use borough_proto::limits::{DEFINITIONS_AT_ONCE_MAX, DEFINITIONS_BYTES_MAX};
-use borough_proto::unconfirmed;
-use borough_proto::wire::{self, catalog_command::Change};
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::{unconfirmed, wire};
 use futures::future::join_all;
 use http::StatusCode;
 use tokio::time::Instant;
@@ -197,7 +198,7 @@ async fn finish(call: &Call<'_>, made: &[DefinitionChange]) -> Result<(), Refusa
     }
     if deletes {
         let map = call.map().await?;
-        let _ = unconfirmed::ask_leaders(&call.app.forwarder, &map, indexes::end_of_waiting(call)).await;
+        let _ = ask_leaders(&call.app.forwarder, &map, indexes::end_of_waiting(call)).await;
     }
     Ok(())
 }

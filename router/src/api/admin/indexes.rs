@@ -3,9 +3,11 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
+use borough_proto::exchange::confirm::ask_leaders;
 use borough_proto::http_api::{Index, IndexDefinition, IndexField, IndexList};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
-use borough_proto::query::{Invalid, conflict, definition};
+use borough_proto::query::definition::{self, define_index, doubt_of};
+use borough_proto::query::{Invalid, conflict};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId, format, unconfirmed};
 use futures::StreamExt as _;
@@ -14,8 +16,7 @@ use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
 use http::{Method, StatusCode};
 use tokio::time::Instant;
 
-use super::confirm;
-use super::reached;
+use super::{confirm, reached};
 use crate::api::call::Call;
 use crate::api::query::advising_reader;
 use crate::http::answer::{empty, json_value};
@@ -84,7 +85,7 @@ pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response
     // The index refuses writes until a shard drops it, which its leader does before it answers. An unavailable shard
     // fails nothing, because it drops the index when it returns.
     let map = call.map().await?;
-    let _ = unconfirmed::ask_leaders(&call.app.forwarder, &map, end_of_waiting(call)).await;
+    let _ = ask_leaders(&call.app.forwarder, &map, end_of_waiting(call)).await;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
@@ -144,7 +145,7 @@ pub(super) async fn prepare(
         wanted.folding = known(call, named).and_then(|index| index.folding());
     }
     let (map, written) = (call.map().await?, wanted.fields.clone());
-    let wanted = wire::IndexInfo::defined(wanted, format::of(&map));
+    let wanted = define_index(wanted, format::of(&map));
     let wanted = wire::IndexInfo { collection: info.id, name: name.to_owned(), ..wanted };
     definition::validate(&wanted, &map.around(&wanted))?;
     // A meta leader of release 0.7 would drop the options that it does not know.
@@ -223,7 +224,7 @@ pub(super) fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap, doubts: Ve
         let conflicts = conflict::between((&info.name, &definition), (&other.name, &other.definition()));
         index.warnings.extend(conflicts.into_iter().map(|conflict| conflict.message));
     }
-    index.warnings.extend(if doubts.is_empty() { Vec::from_iter(info.doubt()) } else { doubts });
+    index.warnings.extend(if doubts.is_empty() { Vec::from_iter(doubt_of(&info)) } else { doubts });
     index
 }
 

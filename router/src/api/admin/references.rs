@@ -6,7 +6,8 @@ use borough_proto::error::ProblemType;
 use borough_proto::format::Feature;
 use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::query::{Invalid, definition};
+use borough_proto::query::Invalid;
+use borough_proto::query::definition::{self, doubt_of};
 use borough_proto::wire::{CollectionInfo, IndexInfo};
 use borough_proto::{ClusterMap, unconfirmed};
 use http::{Method, StatusCode};
@@ -101,7 +102,7 @@ pub(super) async fn prepare(
         warnings.extend(Box::pin(check_field(call, &map, source, wanted.reference_path())).await?);
     }
     if warnings.is_empty() {
-        warnings.extend(wanted.doubt());
+        warnings.extend(doubt_of(&wanted));
     }
     if is_other
         && written.on_delete == Some(OnDelete::Cascade)

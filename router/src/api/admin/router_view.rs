@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::exchange::fence::Run;
 use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus, StandbyInfo};
+use borough_proto::run::Run;
 use borough_proto::wire::{NodeInfo, NodeState, ReplicaRole, ShardInfo};
 use borough_proto::{NodeId, ShardId, conditions};
 use tokio::time::Instant;

@@ -3,11 +3,11 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::format;
+use borough_proto::exchange::cluster_time;
 use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::security_change::Action;
-use borough_proto::{token, wire};
+use borough_proto::{format, token, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
@@ -48,7 +48,7 @@ async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let request: TokenRequest = call.json(body, DOCUMENT_BYTES_MAX).await?;
     let secret = token::generate();
-    let info = token::record(request, &secret)
+    let info = token::record(request, &secret, cluster_time::now_ms())
         .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;
     not_in_file(call, &info.name)?;
     reauthorize(call).await?;

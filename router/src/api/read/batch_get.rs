@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 
 use axum::body::Body;
 use axum::response::Response;
+use borough_proto::ShardId;
 use borough_proto::document::put_presented;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::costly;
-use borough_proto::exchange::reader::Referrer;
+use borough_proto::error::{Problem, ProblemType};
+use borough_proto::exchange::reader::{Referrer, costly};
 use borough_proto::http_api::{BatchKey, ReadKey, Record};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::query::Projection;
 use borough_proto::query::expansion::Expansion;
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::write::{check_item, status::Named};
-use borough_proto::{ShardId, error::Problem};
+use borough_proto::write::check_item;
+use borough_proto::write::status::Named;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 

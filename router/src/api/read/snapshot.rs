@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::response::Response;
 use borough_proto::error::ProblemType;
-use borough_proto::exchange::costly;
+use borough_proto::exchange::reader::costly;
 use borough_proto::http_api::TransactionOp;
 use borough_proto::write::check_item;
 use borough_proto::{ClusterMap, wire};
@@ -13,7 +13,6 @@ use http::StatusCode;
 use super::batch_get::{Got, put_item};
 use crate::api::call::{Call, collection};
 use crate::api::query::reader;
-
 use crate::http::answer::{Items, json};
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;

@@ -6,7 +6,7 @@ use borough_proto::limits::{
     SUBSCRIPTIONS_MAX,
 };
 use borough_proto::query::definition;
-use borough_proto::query::rules::check_arrays;
+use borough_proto::query::rules::{check_arrays, validate_rules};
 use borough_proto::{subscription, wire};
 use serde_json::Value;
 
@@ -24,7 +24,7 @@ pub fn mistakes(wanted: &Definitions, merged: &Definitions) -> Vec<String> {
                  and not be \"partitions\""
             ));
         }
-        if let Err(invalid) = wire::Rules::from(rules(&collection.options)).validate() {
+        if let Err(invalid) = validate_rules(&wire::Rules::from(rules(&collection.options))) {
             found.push(format!("collection {name}: {invalid}"));
         }
         found.extend(index_mistakes(name, collection));

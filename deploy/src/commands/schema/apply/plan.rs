@@ -7,6 +7,7 @@ use std::fmt;
 
 use anyhow::{Result, ensure};
 use borough_proto::http_api::{Folding, IndexDefinition, ReferenceDefinition};
+use borough_proto::query::definition::is_same_index;
 use borough_proto::query::{conflict, path};
 use borough_proto::subscription::{IDLE_DROP_RULE, TYPES};
 use borough_proto::wire::SubscriptionInfo;
@@ -214,7 +215,7 @@ impl Plan {
         for (name, definition) in &wanted.indexes {
             let details = assignments(&short_definition(definition));
             match current.and_then(|current| current.indexes.get(name)) {
-                Some(found) if found.is_same_as(definition) => {}
+                Some(found) if is_same_index(found, definition) => {}
                 Some(found) => {
                     let conflicts = conflict::between((name, definition), (name, found));
                     let remedy = if conflicts.iter().any(|conflict| conflict.is_of_type) {
@@ -242,7 +243,7 @@ impl Plan {
         let existing = current.into_iter().flat_map(|current| &current.indexes);
         for (name, old) in existing.filter(|(name, _)| !wanted.indexes.contains_key(*name)) {
             if prune {
-                if old.unique && !wanted.indexes.values().any(|new| new.is_same_as(old)) {
+                if old.unique && !wanted.indexes.values().any(|new| is_same_index(new, old)) {
                     self.warnings.push(format!(
                         "once deleted, index {collection}/{name} no longer keeps values unique"
                     ));

@@ -19,7 +19,7 @@ const EXPIRY: &str = "borough_cluster_token_expiry_timestamp_seconds";
 
 /// Creates a token for 90 days, as `borough token create --node` does on a machine whose clock is `age_days` behind.
 pub async fn create_aged(cluster: &Cluster, name: &str, age_days: i64) -> Result<()> {
-    let mut info = token::record(TokenRequest::new(name, ["read"]), &token::generate())?;
+    let mut info = token::record(TokenRequest::new(name, ["read"]), &token::generate(), token::now_ms())?;
     info.created_ms = token::now_ms().saturating_add_signed(-age_days * DAY_MS.cast_signed());
     info.expires_ms = Some(info.created_ms + 90 * DAY_MS);
     let change = wire::SecurityChange { action: Some(Action::CreateToken(info)) };

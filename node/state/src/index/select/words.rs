@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use borough_proto::limits::LOOKED_UP_WORDS_MAX;
 use borough_proto::query::row::Source;
+use borough_proto::query::words::rules_out;
 use borough_proto::wire::WordRows;
 use bytes::Bytes;
 
@@ -61,7 +62,7 @@ impl Selector {
             return Ok(false);
         };
         let Borrowed { flags, body, .. } = Borrowed::decode(record)?;
-        Ok(words.rules_out(key, Source { id, sort, flags, body }))
+        Ok(rules_out(&words, key, Source { id, sort, flags, body }))
     }
 
     /// Whether a row's document has an earlier row under the prefix that is read as one range.

@@ -80,6 +80,21 @@ impl IndexDefinition {
     pub fn global(self) -> Self {
         Self { scope: IndexScope::Global, ..self }
     }
+
+    /// As backups and exports have it. They name only the folding of all alphabets, so that earlier releases read the rest.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn archived(self) -> Self {
+        Self { folding: self.folding.filter(|&folding| folding != Folding::Ascii), ..self }
+    }
+
+    /// The reverse of [`Self::archived`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restored(self) -> Self {
+        let ignores_case = self.fields.iter().any(|field| field.ignore_case);
+        Self { folding: self.folding.or(ignores_case.then_some(Folding::Ascii)), ..self }
+    }
 }
 
 /// One field of an index.

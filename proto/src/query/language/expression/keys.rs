@@ -44,14 +44,6 @@ fn compare_ids(one: &str, other: &str) -> Ordering {
     rank(one).cmp(&rank(other)).then_with(|| one.cmp(other))
 }
 
-impl IdOrder {
-    /// Whether this bound follows the order of ids.
-    pub(crate) fn applies_to(self, bound: &str) -> bool {
-        // The first page may ask for `id > ""`.
-        self == Self::Numeric && !bound.is_empty()
-    }
-}
-
 /// A bound on `id` that is a string, but not the empty one.
 #[derive(Debug, Clone)]
 pub(crate) struct IdBound {

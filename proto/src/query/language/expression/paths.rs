@@ -185,6 +185,7 @@ impl Node {
 mod tests {
     use super::*;
     use crate::format;
+    use crate::query::writes::hint::explain_hint;
     use crate::work::Work;
 
     #[test]
@@ -215,7 +216,10 @@ mod tests {
             match new {
                 Ok(holds) => assert_eq!(test(format::V5), Ok(holds), "{text}"),
                 Err(spelling) => {
-                    assert!(test(format::V5).unwrap_err().words().unwrap().contains(spelling), "{text}")
+                    assert!(
+                        explain_hint(&test(format::V5).unwrap_err()).unwrap().contains(spelling),
+                        "{text}"
+                    )
                 }
             }
         }

@@ -437,6 +437,7 @@ mod tests {
     use super::super::find;
     use super::*;
     use crate::query::Expression;
+    use crate::query::writes::hint::explain_hint;
     use crate::work::Work;
 
     const ORDER: &[u8] =
@@ -460,7 +461,7 @@ mod tests {
             (r#".["items[0]"]"#, None),
         ] {
             let explained =
-                misread(&Lookup::new(ORDER, &Work::unlimited()), path).and_then(|hint| hint.words());
+                misread(&Lookup::new(ORDER, &Work::unlimited()), path).and_then(|hint| explain_hint(&hint));
             assert_eq!(explained.is_some(), meant.is_some(), "{path}: {explained:?}");
             assert!(explained.unwrap_or_default().contains(meant.unwrap_or_default()), "{path}");
         }

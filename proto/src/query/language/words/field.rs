@@ -6,6 +6,7 @@ use std::fmt;
 use serde::Deserializer as _;
 use serde::de::Visitor;
 
+use super::split_with;
 use crate::decimal::Decimal;
 use crate::query::path::{Found, Lookup};
 use crate::query::row::Source;
@@ -24,7 +25,7 @@ pub(crate) fn add_field<'a>(
     out: &mut String,
 ) -> bool {
     let mut split = |text: &str| {
-        let again = tokenizer.split(text, out);
+        let again = split_with(tokenizer, text, out);
         if again > 0 {
             lookup.work().charge(WORD_BYTE, again);
         }

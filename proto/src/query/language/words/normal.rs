@@ -20,7 +20,7 @@ mod tables;
 
 use self::tables::{CLASSES, DECOMPOSED};
 use super::tables::{IN_WORDS, MARKS};
-use super::{Splitter, is_in, is_selector, replacement};
+use super::{Splitter, is_in, is_paired, is_selector, replacement};
 use crate::query::case_folding;
 use crate::wire::Tokenizer;
 
@@ -140,7 +140,7 @@ impl Reading<'_> {
         }
         self.flush();
         match character {
-            LETTER_APOSTROPHE | TATWEEL if base.is_some_and(|base| !Tokenizer::Format7.is_paired(base)) => {
+            LETTER_APOSTROPHE | TATWEEL if base.is_some_and(|base| !is_paired(Tokenizer::Format7, base)) => {
                 // Its marks must not move to the letter before it.
                 self.splitter.base = Some(character);
                 if character == LETTER_APOSTROPHE {

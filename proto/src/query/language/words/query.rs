@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::normal::{self, Skipped};
-use super::split;
+use super::{is_run, split};
 use crate::limits::WORD_FIELDS_MAX;
 use crate::wire::Tokenizer;
 use crate::work::effort::WORD_PASSES;
@@ -41,7 +41,7 @@ impl Query {
             normal::read(piece, Skipped::All, &mut joined);
             let joins = parts.matches(' ').count() > 1
                 && joined.matches(' ').count() == 1
-                && !Tokenizer::Format7.is_run(&joined);
+                && !is_run(Tokenizer::Format7, &joined);
             let joined: Option<Arc<str>> = joins.then(|| format!(" {joined}").into());
             normalized.extend(parts.split_terminator(' ').map(|word| (word.to_owned(), joined.clone())));
         }
@@ -103,13 +103,13 @@ impl Query {
 /// `words` has each word of a text, with the joined word that it is a part of.
 fn distinct(tokenizer: Tokenizer, mut words: Vec<(String, Option<Arc<str>>)>) -> Vec<Word> {
     let prefix = words.split_last().and_then(|((last, _), earlier)| {
-        (!tokenizer.is_run(last) && earlier.iter().all(|(word, _)| word != last)).then(|| last.clone())
+        (!is_run(tokenizer, last) && earlier.iter().all(|(word, _)| word != last)).then(|| last.clone())
     });
     words.sort_unstable();
     words.dedup();
     let word = |(word, joined): (String, _)| Word {
         may_be_prefix: prefix.as_ref() == Some(&word),
-        needle: if tokenizer.is_run(&word) { word } else { format!(" {word} ") },
+        needle: if is_run(tokenizer, &word) { word } else { format!(" {word} ") },
         joined,
     };
     words.into_iter().map(word).collect()

@@ -13,7 +13,7 @@ use std::cmp::Reverse;
 
 use bytes::Bytes;
 
-use super::{Query, add_field, string};
+use super::{Query, add_field, is_run, string};
 use crate::key::hash_id;
 use crate::limits::{INDEXED_TEXT_BYTES_MAX, INDEXED_WORDS_MAX, LOOKED_UP_WORDS_MAX};
 use crate::query::path::{Found, Lookup, PerPath};
@@ -51,13 +51,6 @@ pub(crate) fn rows<'a>(
         rows.insert(rows.partition_point(|row| row.values < values), WordRow { values, shared_bytes: 0 });
     }
     rows
-}
-
-impl wire::IndexInfo {
-    /// Whether this word index has rows for the ids that items store.
-    pub(crate) fn lists_own_ids(&self) -> bool {
-        self.tokenizer() == Tokenizer::Format7 && !self.partition_scope
-    }
 }
 
 /// The value of the row for an item that stores this `id`. Its tag puts it between the overflow rows and the terms.
@@ -110,7 +103,7 @@ pub(crate) fn wanted(tokenizer: Tokenizer, queries: &[&Query]) -> wire::WordRows
             word.joined.as_deref().and_then(|joined| terms(tokenizer, joined.trim_matches(' ')).next());
         let mut own: Vec<_> = terms(tokenizer, text).map(|term| (term, joined)).collect();
         // The last character of a run may start a pair in the document.
-        if word.may_be_prefix || tokenizer.is_run(text) {
+        if word.may_be_prefix || is_run(tokenizer, text) {
             let last = own.pop();
             // The pairs of a longer run already cover its last character.
             if own.is_empty() {
@@ -136,24 +129,22 @@ pub(crate) fn wanted(tokenizer: Tokenizer, queries: &[&Query]) -> wire::WordRows
     rows
 }
 
-impl wire::WordRows {
-    /// Narrows the lookup to the documents that have every word whole. Returns whether that changed anything.
-    #[cfg_attr(not(feature = "exchange"), allow(dead_code))]
-    pub(crate) fn require_whole_words(&mut self) -> bool {
-        // A single character of a run is whole wherever it occurs.
-        let has_prefix = !self.prefix.is_empty()
-            && !self.tokenizer().is_run(&String::from_utf8_lossy(&decoded(&self.prefix)));
-        if has_prefix {
-            self.whole.insert(0, encoded(&decoded(&self.prefix)).into());
-            self.prefix.clear();
-        }
-        !std::mem::take(&mut self.joined).is_empty() || has_prefix
+/// Narrows the lookup to the documents that have every word whole. Returns whether that changed anything.
+#[cfg_attr(not(feature = "exchange"), allow(dead_code))]
+pub(crate) fn require_whole_words(rows: &mut wire::WordRows) -> bool {
+    // A single character of a run is whole wherever it occurs.
+    let has_prefix = !rows.prefix.is_empty()
+        && !is_run(rows.tokenizer(), &String::from_utf8_lossy(&decoded(&rows.prefix)));
+    if has_prefix {
+        rows.whole.insert(0, encoded(&decoded(&rows.prefix)).into());
+        rows.prefix.clear();
     }
+    !std::mem::take(&mut rows.joined).is_empty() || has_prefix
 }
 
 /// The terms of one word: a single one, or one for each character of a run.
 pub(super) fn terms(tokenizer: Tokenizer, word: &str) -> impl Iterator<Item = &[u8]> {
-    let is_pairs = tokenizer.is_run(word);
+    let is_pairs = is_run(tokenizer, word);
     word.char_indices().take(if is_pairs { word.len() } else { 1 }).filter_map(move |(start, _)| {
         let rest = word.get(start..)?;
         let end = if is_pairs { rest.char_indices().nth(2).map(|(end, _)| end) } else { None };

@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
 use super::field::{digits, is_number, string};
 use super::rows::{OVERFLOW, decoded, terms};
+use super::split_with;
 use crate::query::row::Source;
 use crate::wire::{self, Tokenizer};
 
@@ -67,16 +68,16 @@ impl Summary {
     fn of(tokenizer: Tokenizer, document: Source<'_>) -> Option<Self> {
         let mut words = String::new();
         for key in [document.id, document.sort.unwrap_or_default()] {
-            tokenizer.split(key, &mut words);
+            split_with(tokenizer, key, &mut words);
         }
         let mut rest = str::from_utf8(document.body).ok()?;
         loop {
             let tokens = rest.split('"').next()?.split([',', ':', '[', ']', '}']).map(str::trim);
             for number in tokens.filter(|token| is_number(token)).filter_map(digits) {
-                tokenizer.split(&number, &mut words);
+                split_with(tokenizer, &number, &mut words);
             }
             let Some(json) = next_string(&mut rest) else { break };
-            tokenizer.split(&string(json)?, &mut words);
+            split_with(tokenizer, &string(json)?, &mut words);
         }
         let mut bits = vec![0; Self::bytes_for(document)];
         for term in words.split_terminator(' ').flat_map(|word| terms(tokenizer, word)) {
@@ -115,21 +116,19 @@ fn next_string<'a>(rest: &mut &'a str) -> Option<&'a str> {
     Some(json)
 }
 
-impl wire::WordRows {
-    /// Whether the values of a row in a word index, which may follow other bytes, are those of the overflow row. Those
-    /// of a term end with a zero.
-    #[doc(hidden)]
-    pub fn is_overflow(values: &[u8]) -> bool {
-        values.ends_with(OVERFLOW)
-    }
+/// Whether the values of a row in a word index, which may follow other bytes, are those of the overflow row. Those
+/// of a term end with a zero.
+#[doc(hidden)]
+pub fn is_overflow(values: &[u8]) -> bool {
+    values.ends_with(OVERFLOW)
+}
 
-    /// Whether `document`, which is stored under `key`, certainly lacks one of these words.
-    #[doc(hidden)]
-    pub fn rules_out(&self, key: &[u8], document: Source<'_>) -> bool {
-        let Some(summary) = summary(self.tokenizer(), key, document) else { return false };
-        let may_have = |term: &bytes::Bytes| summary.may_have_start(&decoded(term));
-        !self.whole.iter().chain([&self.prefix]).all(may_have) && !self.joined.iter().any(may_have)
-    }
+/// Whether `document`, which is stored under `key`, certainly lacks one of these words.
+#[doc(hidden)]
+pub fn rules_out(rows: &wire::WordRows, key: &[u8], document: Source<'_>) -> bool {
+    let Some(summary) = summary(rows.tokenizer(), key, document) else { return false };
+    let may_have = |term: &bytes::Bytes| summary.may_have_start(&decoded(term));
+    !rows.whole.iter().chain([&rows.prefix]).all(may_have) && !rows.joined.iter().any(may_have)
 }
 
 /// The document's summary, which is made on first use. `None` if the cache has no room for it.
@@ -159,7 +158,7 @@ mod tests {
 
     fn rules_out(body: &str, text: &str) -> bool {
         let document = Source { id: "Key", sort: Some("7"), flags: 0, body: body.as_bytes() };
-        wanted(Tokenizer::Format7, &[&Query::new(text)]).rules_out(b"key", document)
+        super::rules_out(&wanted(Tokenizer::Format7, &[&Query::new(text)]), b"key", document)
     }
 
     #[test]

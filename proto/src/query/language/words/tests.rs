@@ -49,7 +49,7 @@ fn the_tables_are_fixed() {
 
 fn normalized(text: &str) -> String {
     let mut out = " ".to_owned();
-    Tokenizer::Format7.split(text, &mut out);
+    split_with(Tokenizer::Format7, text, &mut out);
     out
 }
 

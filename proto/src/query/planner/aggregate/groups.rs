@@ -16,6 +16,7 @@ use crate::limits::{
 use crate::query::filter::within;
 use crate::query::path::{self, Found};
 use crate::query::row::Source;
+use crate::query::search::encode_sort_key;
 use crate::query::value::Value;
 use crate::query::{Case, Invalid};
 use crate::wire::{self, AggregateGroup, MeasureKind, PartialValue};
@@ -276,7 +277,7 @@ impl<'a> Field<'a> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let json = self.stored();
-        self.key.encode(self.document, self.found, out);
+        encode_sort_key(&self.key, self.document, self.found, out);
         // In a sort, all arrays tie, as do all objects and all strings with an unpaired surrogate.
         if json.starts_with(['[', '{']) || (json.contains("\\u") && Value::from_json(json).is_none()) {
             encode_contents(json, DEPTH_MAX, out);

@@ -4,6 +4,7 @@ use serde_json::json;
 
 use super::Omission;
 use super::fit::Fit;
+use super::keys::bounds_stored_ids;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
 use super::words::BY_MATCH;
@@ -199,7 +200,7 @@ fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             && (Fit::new(index, terms).is_some() || Fit::of_words(index, terms).is_some())
     })?;
     let (name, condition) = (&index.name, &index.condition);
-    Some(if index.bounds_stored_ids() {
+    Some(if bounds_stored_ids(&index) {
         format!(
             "index {name} compares ids as they are stored; create it again after `borough cluster upgrade`"
         )

@@ -8,6 +8,8 @@ use serde_json::json;
 use super::*;
 use crate::document::DOCUMENT_ADD_ID;
 use crate::http_api::{Folding, IndexDefinition, IndexField};
+use crate::query::definition::define_index;
+use crate::query::search::encode_sort_key;
 
 const TEXTS: [&str; 12] = ["a", "A", "aB", "Ab", "b", "e", "é", "É", "E\u{301}", "\u{212a}", "k", "İ"];
 const TIMES: [&str; 3] = ["2026-03-01T09:00+02:00", "2026-03-01T07:00Z", "2026-03-01T08:00Z"];
@@ -74,7 +76,7 @@ fn map_of(definitions: Vec<IndexDefinition>) -> ClusterMap {
     let ready = |(id, definition): (u32, IndexDefinition)| wire::IndexInfo {
         id,
         state: IndexState::Ready.into(),
-        ..wire::IndexInfo::defined(definition, format::CURRENT)
+        ..define_index(definition, format::CURRENT)
     };
     let indexes = (1..).zip(definitions).map(ready).collect();
     ClusterMap::try_from(wire::ClusterMap { indexes, format: format::CURRENT, ..Default::default() }).unwrap()
@@ -125,7 +127,7 @@ fn every_plan_has_the_matches_of_a_scan() {
         let place = |document: &&wire::Document| {
             let mut rank = Vec::new();
             for key in scan.sort.iter().flat_map(|sort| &sort.keys) {
-                key.encode((*document).into(), path::find(&document.body, &key.path), &mut rank);
+                encode_sort_key(&key, (*document).into(), path::find(&document.body, &key.path), &mut rank);
             }
             rank
         };

@@ -16,6 +16,7 @@ use crate::error::Problem;
 use crate::format::Feature;
 use crate::http_api::QueryRequest;
 use crate::limits::{ID_BYTES_MAX, SHORTCUT_KEYS_MAX, SORT_BYTES_MAX};
+use crate::query::definition::condition_bounds_id;
 use crate::query::expression::IdBound;
 use crate::query::filter::{Operator, within};
 use crate::query::value::Value;
@@ -131,45 +132,28 @@ impl Search {
     }
 }
 
-impl wire::IndexInfo {
-    /// Whether it gets rows in the order of ids, as a new index of `map`. Queries have one order of ids, so it follows
-    /// any index that has them as text. The catalog applies this (I5).
-    #[doc(hidden)]
-    pub fn may_order_ids(&self, map: &wire::ClusterMap) -> bool {
-        let mut siblings = map
-            .indexes
-            .iter()
-            .filter(|other| other.collection == self.collection && other.reference.is_none());
-        map.has(Feature::IdOrder)
-            && self.reference.is_none()
-            && self.has_field("id", wire::FieldKind::String)
-            && map.collections.iter().any(|info| info.id == self.collection && !info.sort_key)
-            && !siblings.any(Self::has_ids_as_text)
-    }
-
-    /// Whether its condition compares ids as they are stored, so that it may lack a match of the same text in a query.
-    pub(super) fn bounds_stored_ids(&self) -> bool {
-        !self.condition.is_empty()
-            && !Feature::TextBounds.is_in(self.defined_in)
-            && Expression::parse(&self.condition).is_ok_and(|own| own.quoted_number().is_some())
-    }
-
-    fn has_ids_as_text(&self) -> bool {
-        !self.orders_ids && self.has_field("id", wire::FieldKind::String)
-    }
+/// Whether its condition compares ids as they are stored, so that it may lack a match of the same text in a query.
+pub(super) fn bounds_stored_ids(index: &wire::IndexInfo) -> bool {
+    !index.condition.is_empty()
+        && !Feature::TextBounds.is_in(index.defined_in)
+        && Expression::parse(&index.condition).is_ok_and(|own| own.quoted_number().is_some())
 }
 
 impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
-        if self.has_id_order() { order != IdOrder::Numeric || !index.bounds_id() } else { !index.orders_ids }
+        if self.has_id_order() {
+            order != IdOrder::Numeric || !condition_bounds_id(&index)
+        } else {
+            !index.orders_ids
+        }
     }
 
     /// Whether the collection has the order of ids. An index from before format 6 that has them as text decides, even
     /// where it is not used.
     fn has_id_order(&self) -> bool {
         let has_text = |index: &&wire::IndexInfo| {
-            let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && index.bounds_id();
+            let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && condition_bounds_id(&index);
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.

@@ -7,6 +7,7 @@ use super::doubts::{Comparison, comparisons, converted};
 use super::looks_like_time;
 use super::scope::Scope;
 use crate::http_api::FieldType;
+use crate::query::search::is_complete_for;
 use crate::query::value::Value;
 use crate::query::{Expression, Invalid, arrays};
 use crate::time::Time;
@@ -25,7 +26,7 @@ pub(super) fn first(scope: &Scope<'_>) -> Option<Invalid> {
 pub(super) fn definitions<'s>(scope: &'s Scope<'_>, path: &'s str) -> impl Iterator<Item = &'s IndexField> {
     scope.usable.iter().filter_map(move |index| {
         let field = index.fields.iter().find(|field| field.path == path)?;
-        (index.state() == IndexState::Ready && index.is_complete_for(scope.search.filter.as_ref()))
+        (index.state() == IndexState::Ready && is_complete_for(&index, scope.search.filter.as_ref()))
             .then_some(field)
     })
 }

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 
 use super::Selection;
-use crate::query::words::{OVERFLOW, WHOLE};
+use crate::query::words::{OVERFLOW, WHOLE, require_whole_words};
 use crate::wire;
 
 /// One walk over some of a selection's matches.
@@ -55,7 +55,7 @@ impl Selection {
             None => select.shortcut.as_mut()?.words.as_mut()?,
         };
         let is_range = scan.index != 0 && words.whole.is_empty();
-        if !words.require_whole_words() {
+        if !require_whole_words(words) {
             return None;
         }
         if is_range {

@@ -12,6 +12,7 @@ use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::fit::Fit;
+use super::keys::bounds_stored_ids;
 use super::terms::{Relation, Terms};
 use super::words::{BY_MATCH, MATCH};
 use super::{Search, Selection};
@@ -21,14 +22,11 @@ use crate::query::value::Value;
 use crate::query::{Case, Expression, row};
 use crate::wire::{self, FieldKind, IndexInfo, IndexState, Tokenizer};
 
-impl IndexInfo {
-    /// Whether `filter` repeats the index's condition, so that the documents without a row cannot match.
-    pub(crate) fn is_complete_for(&self, filter: Option<&Expression>) -> bool {
-        self.condition.is_empty()
-            || filter.is_some_and(|filter| {
-                Expression::parse(&self.condition).is_ok_and(|own| filter.implies(&own))
-            })
-    }
+/// Whether `filter` repeats the index's condition, so that the documents without a row cannot match.
+pub(crate) fn is_complete_for(index: &IndexInfo, filter: Option<&Expression>) -> bool {
+    index.condition.is_empty()
+        || filter
+            .is_some_and(|filter| Expression::parse(&index.condition).is_ok_and(|own| filter.implies(&own)))
 }
 
 /// A search, and where it runs.
@@ -79,7 +77,7 @@ impl<'a> Scope<'a> {
 
     /// Whether the condition of `index` holds for every match of `terms`.
     pub fn covers(&self, index: &IndexInfo, terms: &Terms<'_>) -> bool {
-        terms.is_within(index, &|path| self.case(path)) && !index.bounds_stored_ids()
+        terms.is_within(index, &|path| self.case(path)) && !bounds_stored_ids(&index)
     }
 
     /// How the search compares the strings of a field, whatever its plan.

@@ -20,29 +20,30 @@ use crate::wire;
 /// In a position, the id follows its hash and its length.
 const ID_AT: usize = 10;
 
-impl wire::SortKey {
-    /// Appends bytes that sort like the document's value, which its body has as `found`. None is a prefix of another.
-    pub(crate) fn encode<'a>(&self, document: Source<'a>, found: Found<'a>, out: &mut Vec<u8>) {
-        let start = out.len();
-        let json = if let Found::Value(json) = found { json } else { "" };
-        let value = document.value_from(&self.path, || found);
-        match value.or_else(|| Decimal::parse_to_compare(json).map(Value::Number)) {
-            _ if self.by_id => encode_id(document.id, self.case(), out),
-            Some(Value::Number(_)) if self.id_as_text => {
-                Value::Text(document.id.into()).encode(self.case(), out)
-            }
-            Some(value) => {
-                let instant = self.as_time.then(|| value.clone().indexed_as(wire::FieldKind::Timestamp));
-                instant.flatten().unwrap_or(value).encode(self.case(), out);
-            }
-            // These tags follow those of values. The first is for a string with an unpaired surrogate.
-            None if json.starts_with('"') => out.push(6),
-            None if json.starts_with('[') => out.push(7),
-            None => out.push(8),
+/// Appends bytes that sort like the document's value, which its body has as `found`. None is a prefix of another.
+pub(crate) fn encode_sort_key<'a>(
+    key: &wire::SortKey,
+    document: Source<'a>,
+    found: Found<'a>,
+    out: &mut Vec<u8>,
+) {
+    let start = out.len();
+    let json = if let Found::Value(json) = found { json } else { "" };
+    let value = document.value_from(&key.path, || found);
+    match value.or_else(|| Decimal::parse_to_compare(json).map(Value::Number)) {
+        _ if key.by_id => encode_id(document.id, key.case(), out),
+        Some(Value::Number(_)) if key.id_as_text => Value::Text(document.id.into()).encode(key.case(), out),
+        Some(value) => {
+            let instant = key.as_time.then(|| value.clone().indexed_as(wire::FieldKind::Timestamp));
+            instant.flatten().unwrap_or(value).encode(key.case(), out);
         }
-        if self.descending {
-            invert(out.get_mut(start..).unwrap_or_default());
-        }
+        // These tags follow those of values. The first is for a string with an unpaired surrogate.
+        None if json.starts_with('"') => out.push(6),
+        None if json.starts_with('[') => out.push(7),
+        None => out.push(8),
+    }
+    if key.descending {
+        invert(out.get_mut(start..).unwrap_or_default());
     }
 }
 
@@ -167,7 +168,7 @@ impl Sorter {
                 let place = if key.descending { !score() } else { score() };
                 self.rank.extend(place.to_be_bytes());
             } else {
-                key.encode(document, found, &mut self.rank);
+                encode_sort_key(&key, document, found, &mut self.rank);
             }
         }
         if !self.best.admits(&self.rank) {
@@ -201,7 +202,7 @@ mod tests {
     fn encoded(key: &wire::SortKey, json: &str) -> Vec<u8> {
         let (body, mut out) = (format!(r#"{{"a":{json}}}"#), Vec::new());
         let document = Source { id: "", sort: None, flags: 0, body: body.as_bytes() };
-        key.encode(document, path::find(document.body, "a"), &mut out);
+        encode_sort_key(&key, document, path::find(document.body, "a"), &mut out);
         out
     }
 

@@ -4,6 +4,9 @@ use serde_json::json;
 
 use super::*;
 use crate::http_api::{IndexDefinition, IndexField};
+use crate::query::definition::define_index;
+use crate::query::planner::checks::observe;
+use crate::query::rules::covers;
 use crate::update::check_conditions;
 
 fn map(state: IndexState) -> ClusterMap {
@@ -317,7 +320,7 @@ fn a_name_is_taken_for_an_expression_sooner_in_a_sum() {
     ] {
         let found = [("orderBy", PathUse::AnyValue), ("select.s", PathUse::Sum)].map(|(member, used)| {
             let mut check = PathCheck::of(path, member, used).unwrap();
-            check.observe(&Lookup::new(body, &work), Found::Nothing, &[]);
+            observe(&mut check, &Lookup::new(body, &work), Found::Nothing, &[]);
             check.is_suspect()
         });
         assert_eq!(found, expected, "{path}");
@@ -552,7 +555,7 @@ fn a_total_falls_back_on_the_index_that_served_it_before() {
 fn created(definition: IndexDefinition, sort_key: bool, map: &ClusterMap) -> wire::IndexInfo {
     let collections = vec![wire::CollectionInfo { sort_key, ..Default::default() }];
     let map = wire::ClusterMap { collections, ..map.wire().clone() };
-    let index = wire::IndexInfo::defined(definition, map.format);
+    let index = define_index(definition, map.format);
     wire::IndexInfo { orders_ids: index.may_order_ids(&map), ..index }
 }
 
@@ -633,8 +636,8 @@ fn a_partial_index_that_bounds_ids_serves_no_paging_by_id() {
     let filter = r#"n = 1 AND id > "9""#;
     let document = row::Source { id: "10", sort: None, flags: crate::document::DOCUMENT_ADD_ID, body: b"{}" };
     for defined_in in [format::V5, format::V6, format::V8] {
-        let index = wire::IndexInfo::defined(definition.clone(), defined_in);
-        assert!(!index.covers(document));
+        let index = define_index(definition.clone(), defined_in);
+        assert!(!covers(&index, document));
         let map = current([index]);
         // An older index lacks the id 95 if that is stored as a number, and the bound is "100".
         assert_eq!(posted(&map, filter, "", false).is_ok(), defined_in == format::V8);

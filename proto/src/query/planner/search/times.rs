@@ -10,17 +10,6 @@ use crate::ClusterMap;
 use crate::query::{Expression, Invalid};
 use crate::wire::{self, FieldKind, IndexInfo, IndexState};
 
-impl IndexInfo {
-    pub(super) fn has_field(&self, path: &str, kind: FieldKind) -> bool {
-        self.fields.iter().any(|field| field.path == path && field.kind() == kind)
-    }
-
-    /// Until an index is ready, documents may have other values there.
-    pub(crate) fn says_time(&self, path: &str) -> bool {
-        self.state() == IndexState::Ready && self.has_field(path, FieldKind::Timestamp)
-    }
-}
-
 impl Search {
     /// Whether the filter or any index says that the field is a time. A partial index counts even where it cannot
     /// serve, or adding its condition to a filter would change what the other terms mean.

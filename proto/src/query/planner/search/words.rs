@@ -84,16 +84,14 @@ impl Search {
     }
 }
 
-impl wire::Select {
-    /// Whether the terms that it looks up are those that `index` has for its words. They may not be if it was planned
-    /// before a rebuild ended, or by release 0.6.
-    #[doc(hidden)]
-    pub fn has_terms_of(&self, index: &wire::IndexInfo) -> bool {
-        let is_split_alike =
-            |filter: Expression| filter.searches().iter().all(|used| used.search.query.is_split_alike());
-        self.words.as_ref().is_none_or(|words| words.tokenizer == index.tokenizer)
-            || Expression::parse(&self.filter).is_ok_and(is_split_alike)
-    }
+/// Whether the terms that it looks up are those that `index` has for its words. They may not be if it was planned
+/// before a rebuild ended, or by release 0.6.
+#[doc(hidden)]
+pub fn has_terms_of(select: &wire::Select, index: &wire::IndexInfo) -> bool {
+    let is_split_alike =
+        |filter: Expression| filter.searches().iter().all(|used| used.search.query.is_split_alike());
+    select.words.as_ref().is_none_or(|words| words.tokenizer == index.tokenizer)
+        || Expression::parse(&select.filter).is_ok_and(is_split_alike)
 }
 
 impl<'a> Scope<'a> {

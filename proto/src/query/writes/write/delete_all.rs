@@ -8,15 +8,6 @@ use crate::idempotency::{Key, position_of};
 use crate::wire::{self, CollectionInfo, op::Action};
 use crate::{ClusterMap, ShardId};
 
-/// The epoch of the map that a leader must have reached to take `units`. An erasure does not list the collections that
-/// its sender knows as deleted, and a leader with an older map would not cover them either.
-pub fn required_epoch(map: &ClusterMap, units: &[wire::Unit]) -> u64 {
-    match units.first().and_then(|unit| unit.ops.first()?.action.as_ref()) {
-        Some(Action::DeleteAll(all)) if all.erase => map.epoch(),
-        _ => 0,
-    }
-}
-
 /// Where the documents are deleted.
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]

@@ -6,8 +6,11 @@ use crate::limits::{
     ARRAY_ELEMENTS_MAX, CASCADE_BYTES_MAX, CASCADE_DEPTH_MAX, CASCADE_DOCUMENTS_MAX, INDEX_VALUE_BYTES_MAX,
     NUMBER_DIGITS_MAX,
 };
+use crate::query::definition::doubt_of;
 use crate::query::path;
-use crate::wire::{self, OpStatus, op_reply::ReferenceRefusal};
+use crate::query::writes::hint::{explain_hint, misread_advice};
+use crate::wire::op_reply::ReferenceRefusal;
+use crate::wire::{self, OpStatus};
 use crate::{ClusterMap, CollectionId};
 
 pub(super) const TARGETS_CANNOT_EXPIRE: &str =
@@ -16,83 +19,84 @@ pub(super) const TARGETS_CANNOT_EXPIRE: &str =
 pub(super) const DELETE_IN_STEPS: &str =
     "delete the document in steps, with :deleteInSteps or `borough delete --in-steps`";
 
-impl Problem {
-    /// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
-    pub fn of_reply(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
-        let problem = Self::of_status(reply, map, added)?;
-        let advice = match reply.status() {
-            _ if !reply.misread.is_empty() => reply.misread_advice(),
-            OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
-                problem.field.as_deref().and_then(path::guess)
-            }
-            _ => None,
-        };
-        Some(advice.iter().fold(problem, |problem, advice| problem.and(advice)).with_culprit(reply, map))
-    }
-
-    /// Names the document that has caused the refusal, if the reply does.
-    pub(super) fn with_culprit(self, reply: &wire::OpReply, map: &ClusterMap) -> Self {
-        let Some(key) = reply.culprit.as_deref().filter(|_| !reply.over_budget) else { return self };
-        let Some(info) = map.collection_by_id(CollectionId(key.collection)) else { return self };
-        let sort = key.sort.as_ref().map(|sort| format!("/{sort}")).unwrap_or_default();
-        let name = format!("{}/{}{sort}", info.name, key.id);
-        let mut collections = vec![info.name.as_str()];
-        let clause = match reply.reference_refusal() {
-            ReferenceRefusal::MissingTarget => {
-                // After a patch, the key can come from the stored document.
-                let Some(reference) = map.index(reply.index) else { return self };
-                collections.push(reference.collection_name(map.wire()));
-                format!("{name:?} is missing or has a TTL")
-            }
-            ReferenceRefusal::StillReferenced => format!("one of them is {name:?}"),
-            ReferenceRefusal::CascadeTooDeep | ReferenceRefusal::CascadeTooLarge => {
-                format!("first delete {name:?} in steps")
-            }
-            _ => format!("the deletion would unset a reference in {name:?}"),
-        };
-        self.citing(&collections, &key.id, &clause)
-    }
-
-    fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Self> {
-        match reply.status() {
-            OpStatus::Blocked => {
-                Some(Self::new(ProblemType::Contended, "the document stayed locked until the deadline"))
-            }
-            OpStatus::BadValue if !reply.rule.is_empty() => {
-                // Without the condition, which only administrators may read.
-                let detail = format!("the document that the write would store fails the rule {}", reply.rule);
-                Some(Self { rule: Some(reply.rule.clone()), ..Self::new(ProblemType::RuleViolation, detail) })
-            }
-            OpStatus::BadValue
-                if let Some(hint) = reply.hint.as_deref()
-                    && hint.code() == wire::hint::Code::UnreadableTime =>
-            {
-                Some(Self::new(ProblemType::BadRequest, hint.words()?).at(hint.arguments.last()?))
-            }
-            OpStatus::Taken | OpStatus::BadValue => {
-                Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
-            }
-            OpStatus::OutOfBounds | OpStatus::NotANumber => {
-                Some(of_counter(reply, added.get(reply.field as usize)?))
-            }
-            OpStatus::NotAnArray => {
-                let path = &added.get(reply.field as usize)?.path;
-                Some(Self::new(ProblemType::NotAnArray, format!("{path:?} is not an array")).at(path))
-            }
-            OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
-                let path = &added.get(reply.field as usize)?.path;
-                Some(Self::new(ProblemType::InvalidMerge, "the path lacks its leading dot").at(path))
-            }
-            OpStatus::NoSuchPlace => {
-                let path = &added.get(reply.field as usize)?.path;
-                let detail = format!(
-                    "{path:?} cannot be changed: a parent has another type, or an array has no element at that position"
-                );
-                Some(Self::new(ProblemType::InvalidMerge, detail).at(path))
-            }
-            _ => None,
+fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Problem> {
+    match reply.status() {
+        OpStatus::Blocked => {
+            Some(Problem::new(ProblemType::Contended, "the document stayed locked until the deadline"))
         }
+        OpStatus::BadValue if !reply.rule.is_empty() => {
+            // Without the condition, which only administrators may read.
+            let detail = format!("the document that the write would store fails the rule {}", reply.rule);
+            Some(Problem {
+                rule: Some(reply.rule.clone()),
+                ..Problem::new(ProblemType::RuleViolation, detail)
+            })
+        }
+        OpStatus::BadValue
+            if let Some(hint) = reply.hint.as_deref()
+                && hint.code() == wire::hint::Code::UnreadableTime =>
+        {
+            Some(Problem::new(ProblemType::BadRequest, explain_hint(&hint)?).at(hint.arguments.last()?))
+        }
+        OpStatus::Taken | OpStatus::BadValue => {
+            Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
+        }
+        OpStatus::OutOfBounds | OpStatus::NotANumber => {
+            Some(of_counter(reply, added.get(reply.field as usize)?))
+        }
+        OpStatus::NotAnArray => {
+            let path = &added.get(reply.field as usize)?.path;
+            Some(Problem::new(ProblemType::NotAnArray, format!("{path:?} is not an array")).at(path))
+        }
+        OpStatus::NoSuchPlace if !reply.misread.is_empty() => {
+            let path = &added.get(reply.field as usize)?.path;
+            Some(Problem::new(ProblemType::InvalidMerge, "the path lacks its leading dot").at(path))
+        }
+        OpStatus::NoSuchPlace => {
+            let path = &added.get(reply.field as usize)?.path;
+            let detail = format!(
+                "{path:?} cannot be changed: a parent has another type, or an array has no element at that position"
+            );
+            Some(Problem::new(ProblemType::InvalidMerge, detail).at(path))
+        }
+        _ => None,
     }
+}
+
+/// Explains a refusal caused by an index, a rule, a counter or a lock. `added` has the operation's [`crate::add::fields`].
+pub fn refusal_of(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Problem> {
+    let problem = of_status(reply, map, added)?;
+    let advice = match reply.status() {
+        _ if !reply.misread.is_empty() => misread_advice(&reply),
+        OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
+            problem.field.as_deref().and_then(path::guess)
+        }
+        _ => None,
+    };
+    Some(with_culprit(advice.iter().fold(problem, |problem, advice| problem.and(advice)), reply, map))
+}
+
+/// Names the document that has caused the refusal, if the reply does.
+pub(super) fn with_culprit(problem: Problem, reply: &wire::OpReply, map: &ClusterMap) -> Problem {
+    let Some(key) = reply.culprit.as_deref().filter(|_| !reply.over_budget) else { return problem };
+    let Some(info) = map.collection_by_id(CollectionId(key.collection)) else { return problem };
+    let sort = key.sort.as_ref().map(|sort| format!("/{sort}")).unwrap_or_default();
+    let name = format!("{}/{}{sort}", info.name, key.id);
+    let mut collections = vec![info.name.as_str()];
+    let clause = match reply.reference_refusal() {
+        ReferenceRefusal::MissingTarget => {
+            // After a patch, the key can come from the stored document.
+            let Some(reference) = map.index(reply.index) else { return problem };
+            collections.push(reference.collection_name(map.wire()));
+            format!("{name:?} is missing or has a TTL")
+        }
+        ReferenceRefusal::StillReferenced => format!("one of them is {name:?}"),
+        ReferenceRefusal::CascadeTooDeep | ReferenceRefusal::CascadeTooLarge => {
+            format!("first delete {name:?} in steps")
+        }
+        _ => format!("the deletion would unset a reference in {name:?}"),
+    };
+    problem.citing(&collections, &key.id, &clause)
 }
 
 fn of_reference(reply: &wire::OpReply, map: &ClusterMap) -> Option<Problem> {
@@ -204,7 +208,7 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> Problem {
         let advice = format!("to reach into an array, the index needs a path such as .{parent}[].{rest}");
         (!parent.is_empty()).then_some(advice)
     };
-    let doubt = index.doubt().or_else(through_array).filter(|_| !taken && index.defined_in > 0);
+    let doubt = doubt_of(&index).or_else(through_array).filter(|_| !taken && index.defined_in > 0);
     let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
     let mut problem = Problem::new(kind, format!("index {}: {rule}{doubt}", index.name));
     problem.index = Some(index.name.clone());

@@ -3,14 +3,16 @@
 use bytes::Bytes;
 
 use super::delete_all::protected;
-use super::refusal::DELETE_IN_STEPS;
+use super::refusal::{DELETE_IN_STEPS, with_culprit};
 use crate::error::{Outcome, Problem, ProblemType};
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX, TRANSACTION_CLAIMS_MAX,
     TRANSACTION_STORED_BYTES_MAX,
 };
 use crate::query::Invalid;
+use crate::query::writes::hint::misread_advice;
 use crate::wire::{AddField, OpReply, OpStatus};
+use crate::write::refusal_of;
 use crate::{ClusterMap, CollectionId};
 
 /// In [`OpReply::field`] of `KEY_REUSED`: the request is the same, but its collection is not.
@@ -94,7 +96,7 @@ impl<'a> Named<'a> {
             OpStatus::Deleted => return Ok(204),
             OpStatus::Skipped => return Ok(404),
             OpStatus::NotFound => self.not_found(),
-            OpStatus::ConditionFailed if let Some(advice) = reply.misread_advice() => {
+            OpStatus::ConditionFailed if let Some(advice) = misread_advice(&reply) => {
                 Invalid::new("if", advice).into()
             }
             OpStatus::ConditionFailed => {
@@ -194,11 +196,11 @@ impl<'a> Named<'a> {
             | OpStatus::NotAnArray
             | OpStatus::NoSuchPlace
             | OpStatus::NotANumber => {
-                return Err(Problem::of_reply(reply, map, self.added).unwrap_or_else(unknown).into());
+                return Err(refusal_of(reply, map, self.added).unwrap_or_else(unknown).into());
             }
             OpStatus::Unspecified => unknown(),
         };
-        Err(problem.with_culprit(reply, map).into())
+        Err(with_culprit(problem, reply, map).into())
     }
 }
 

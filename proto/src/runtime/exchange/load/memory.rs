@@ -93,13 +93,3 @@ pub(crate) fn expected_bytes(op: &Op) -> usize {
         Op::Subscription(_) | Op::Steps(_) => 0,
     }
 }
-
-impl wire::Fault {
-    /// The reply would exceed the caller's credit.
-    #[doc(hidden)]
-    pub fn needs_credit(bytes: usize) -> Self {
-        let fault =
-            Self::new(wire::FaultCode::Busy, "the reply needs more memory than the router has reserved");
-        Self { needs_bytes: bytes as u64, ..fault }
-    }
-}

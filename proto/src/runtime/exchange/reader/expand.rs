@@ -14,7 +14,8 @@
 //! before it, and the refusal of the next names it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::time::Instant;
@@ -23,8 +24,8 @@ use super::scope::Keys;
 use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
 use crate::document::put_presented;
 use crate::error::{Problem, ProblemType};
-use crate::exchange::costly;
 use crate::exchange::memory::{self, Limit};
+use crate::exchange::reader::costly;
 use crate::limits::{
     BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, EXPAND_BYTES_MAX, EXPAND_TARGETS_MAX, PAGE_BYTES_MAX,
     QUERY_BYTES_MAX,
@@ -490,14 +491,15 @@ async fn find_keys(
         });
     }
     let left = AtomicUsize::new(keys_max);
-    let items = costly::read(items, effort, deadline, move |item: &mut Naming, work: &Work| {
-        item.named = match (&item.document, &item.expansion) {
-            (Some(document), Some(expansion)) => expansion.named_by(document, left.load(Relaxed), work),
-            _ => Some(Vec::new()),
-        };
-        left.fetch_sub(item.named.iter().flatten().map(|own| own.keys.len()).sum(), Relaxed);
-        item.named.is_some()
-    });
+    let items =
+        crate::exchange::costly::read(items, effort, deadline, move |item: &mut Naming, work: &Work| {
+            item.named = match (&item.document, &item.expansion) {
+                (Some(document), Some(expansion)) => expansion.named_by(document, left.load(Relaxed), work),
+                _ => Some(Vec::new()),
+            };
+            left.fetch_sub(item.named.iter().flatten().map(|own| own.keys.len()).sum(), Relaxed);
+            item.named.is_some()
+        });
     Ok(items.await?.into_iter().map_while(|item| item.named).collect())
 }
 

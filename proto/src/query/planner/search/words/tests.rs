@@ -1,9 +1,9 @@
+use crate::ClusterMap;
 use crate::error::{Problem, ProblemType};
 use crate::http_api::{IndexDefinition, IndexField, QueryRequest};
-use crate::query::search::{Search, Selection, UrlQuery};
+use crate::query::search::{Search, Selection, UrlQuery, has_terms_of};
 use crate::query::{conflict, definition};
-use crate::wire::IndexState;
-use crate::{ClusterMap, wire};
+use crate::wire::{self, IndexState};
 
 const SEARCH: &str = r#"WORDS(body) MATCH "cafe log""#;
 
@@ -129,8 +129,8 @@ fn an_index_keeps_its_tokenizer_until_its_rebuild_and_its_tokens_beyond() {
     assert_eq!((before.scan.index, before.select.tokenizer()), (1, wire::Tokenizer::Format6));
     assert_eq!((after.scan.index, after.select.tokenizer()), (2, wire::Tokenizer::Format7));
     assert_eq!(before.token(b"rank"), after.token(b"rank"));
-    assert!(before.select.has_terms_of(&new));
-    assert!(!plan(&maps[0], r#"WORDS(body) MATCH "ёлка""#, "").unwrap().select.has_terms_of(&new));
+    assert!(has_terms_of(&before.select, &new));
+    assert!(!has_terms_of(&plan(&maps[0], r#"WORDS(body) MATCH "ёлка""#, "").unwrap().select, &new));
 }
 
 #[test]

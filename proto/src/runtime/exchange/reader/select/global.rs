@@ -15,9 +15,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 
 use super::{Merged, Pending, Run, Wanted};
-use crate::exchange::costly;
 use crate::exchange::reader::scope::Keys;
-use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, failure};
+use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, costly, failure};
 use crate::limits::{BATCH_ITEMS_MAX, PAGE_BYTES_MAX, PAGE_SIZE_MAX};
 use crate::query::global;
 use crate::query::row::claim_owner;

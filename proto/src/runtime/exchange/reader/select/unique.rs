@@ -9,8 +9,7 @@
 use std::sync::Arc;
 
 use super::{Pending, Run, Wanted};
-use crate::exchange::costly;
-use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, failure};
+use crate::exchange::reader::{ForwardError, ReadContext, Reader, Why, costly, failure};
 use crate::query::row::{claim_owner, claims_of};
 use crate::query::search::{Refinement, Selection};
 use crate::wire;

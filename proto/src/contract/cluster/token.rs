@@ -44,15 +44,18 @@ pub fn now_ms() -> u64 {
     units::millis(SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
-/// The catalog record of `secret`, created now.
+/// The catalog record of `secret`.
 ///
 /// # Errors
 /// [`InvalidToken`].
-pub fn record(request: TokenRequest, secret: &Secret) -> Result<wire::TokenInfo, InvalidToken> {
+pub fn record(
+    request: TokenRequest,
+    secret: &Secret,
+    created_ms: u64,
+) -> Result<wire::TokenInfo, InvalidToken> {
     if request.collections.as_ref().is_some_and(Vec::is_empty) {
         return Err(invalid("collections", "must not be empty; leave it out for all collections"));
     }
-    let created_ms = crate::exchange::cluster_time::now_ms();
     let info = wire::TokenInfo {
         name: request.name,
         sha256: digest(secret.reveal()).to_vec().into(),

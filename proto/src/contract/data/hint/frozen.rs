@@ -1,7 +1,7 @@
 //! The sentences that apply stores below data format 6, exactly as release 0.5 stores them.
 //!
 //! **Never reword these.** A replica would then differ from a replica of 0.5 that applies the same entry (I5), and the
-//! replay of format 5's log would fail. To improve a message, change [`Hint::words`].
+//! replay of format 5's log would fail. To improve a message, change `explain_hint`.
 
 use crate::field_path::{dotted, has_each, parsable, steps};
 use crate::wire::Hint;
