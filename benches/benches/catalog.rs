@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 
 use borough_node::Config;
 use borough_node::control::status_document;
-use borough_node::placement::observe::Observed;
-use borough_node::placement::plan::{self, Allowed};
-use borough_node::placement::{catalog, status};
 use borough_placement::model::Model;
+use borough_placement::observe::Observed;
+use borough_placement::plan::{self, Allowed};
+use borough_placement::{catalog, status};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::{ClusterMap, wire};
 use prost::Message as _;

@@ -29,11 +29,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use borough::local_cluster::{self, LocalCluster};
 use borough_benches::load::Load;
 use borough_benches::options::Options;
 use borough_benches::report::Report;
 use borough_benches::service::Service;
+use borough_launch::local_cluster::{self, LocalCluster};
 use clap::{Args, Parser, Subcommand};
 
 #[global_allocator]
@@ -293,5 +293,5 @@ fn resident_bytes(pid: u32) -> Result<u64> {
 
 /// reqwest's own constructors panic, because it is built without a crypto provider.
 fn http() -> reqwest::ClientBuilder {
-    reqwest::Client::builder().tls_backend_preconfigured(borough_proto::http_client::no_tls()).no_proxy()
+    reqwest::Client::builder().tls_backend_preconfigured(borough_net::http_client::no_tls()).no_proxy()
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{
     ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
     OperationStatus, RebalancePlan, RepairTime, Revival, Revive, StorageEngine, TimeRepairPlan,
 };
@@ -125,7 +125,8 @@ impl Admin {
     /// number is being set.
     pub async fn set_replicas(&self, replicas: u32) -> Result<OperationStatus> {
         let operation = format!("set the replica count to {replicas}");
-        let body = crate::request::encode(&operation, &borough_proto::http_api::SetReplicas::new(replicas))?;
+        let body =
+            crate::request::encode(&operation, &borough_proto::rest::http_api::SetReplicas::new(replicas))?;
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setReplicas".to_owned()).json(body);
         self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
@@ -137,7 +138,8 @@ impl Admin {
     /// [`Error::Conflict`] when a node is down or short of disk space, or the other engine is being set.
     pub async fn set_engine(&self, engine: StorageEngine) -> Result<OperationStatus> {
         let operation = format!("set the storage engine to {}", engine.name());
-        let body = crate::request::encode(&operation, &borough_proto::http_api::SetEngine::new(engine))?;
+        let body =
+            crate::request::encode(&operation, &borough_proto::rest::http_api::SetEngine::new(engine))?;
         let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setEngine".to_owned()).json(body);
         self.typed(operation, out.repeatable(), Outcome::Applied).await
     }
@@ -146,10 +148,9 @@ impl Admin {
     ///
     /// # Errors
     /// [`Error::Conflict`] without a quorum.
-    #[doc(hidden)]
     pub async fn mark(&self, replica: u64) -> Result<u64> {
         let out = Outgoing::write(Method::POST, format!("/admin/v1/replicas/{replica}:mark")).repeatable();
-        let marker: borough_proto::replicas::Marker =
+        let marker: borough_proto::cluster::replicas::Marker =
             self.typed(format!("mark replica {replica}"), out, Outcome::Applied).await?;
         Ok(marker.index)
     }

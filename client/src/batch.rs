@@ -8,12 +8,12 @@ use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::rest::http_api::{
     BatchAdd, BatchDelete, BatchKey, BatchPatch, BatchPut, BatchRestore, BatchUpdate, Object, ReadKey,
     Record, UpdateRequest, format_ttl,
 };
-use borough_proto::write::TTL_NONE;
+use borough_query::writes::write::TTL_NONE;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;
@@ -456,7 +456,7 @@ pub(crate) fn raw<B: Serialize + ?Sized>(call: &Call, value: &B) -> Result<Json>
 }
 
 pub(crate) fn ttl_text(ttl: Duration) -> String {
-    format_ttl(borough_proto::units::millis(ttl))
+    format_ttl(borough_proto::text::units::millis(ttl))
 }
 
 pub(crate) fn no_ttl_text() -> String {

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 #[cfg(feature = "direct")]
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::http_api::valid_bearer_token;
-use borough_proto::http_client;
-use borough_proto::limits;
-use borough_proto::secret::Secret;
+use borough_net::exchange::channel::ChannelSettings;
+use borough_net::http_client;
 #[cfg(feature = "direct")]
-use borough_proto::tls::{ClusterTlsConfig, Mode};
+use borough_net::tls::{ClusterTlsConfig, Mode};
+use borough_proto::limits;
+use borough_proto::rest::http_api::valid_bearer_token;
+use borough_proto::text::secret::Secret;
 use http::header::HeaderValue;
 
 use crate::client::{Client, Inner};
@@ -263,7 +263,7 @@ impl ClientBuilder {
             http_client::no_tls()
         };
         let http = Pool::new(tls);
-        let retries = borough_proto::budget::AttemptBudget::for_retries(std::time::Instant::now());
+        let retries = borough_net::budget::AttemptBudget::for_retries(std::time::Instant::now());
         Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints, self.follow_leader), authorization })
     }
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::idempotency::RANDOM_PREFIX;
-use borough_proto::session::{BadToken, Session as Seen};
+use borough_proto::data::idempotency::RANDOM_PREFIX;
+use borough_proto::data::session::{BadToken, Session as Seen};
 
 use crate::admin::Admin;
 use crate::builder::ClientBuilder;

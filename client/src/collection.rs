@@ -3,7 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 
-use borough_proto::http_api::{BatchKey, Size};
+use borough_proto::rest::http_api::{BatchKey, Size};
 use serde::Serialize;
 
 use crate::batch::{BatchGet, BatchWrite};

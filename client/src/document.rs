@@ -4,8 +4,8 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use borough_proto::document::{etag, parse_etag};
-use borough_proto::error::Outcome;
+use borough_proto::data::document::{etag, parse_etag};
+use borough_proto::rest::error::Outcome;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
@@ -206,7 +206,7 @@ pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::format_time;
+    use borough_proto::rest::http_api::format_time;
 
     use super::*;
 

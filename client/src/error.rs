@@ -6,8 +6,8 @@
 use std::fmt;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, Problem, ProblemMembers, ProblemType};
-use borough_proto::escape;
+use borough_proto::rest::error::{Outcome, Problem, ProblemMembers, ProblemType};
+use borough_proto::text::escape;
 
 use crate::admin::Violations;
 use crate::batch::ItemKey;

@@ -60,13 +60,15 @@ mod writes;
 
 pub use admin::{Admin, Violations};
 pub use batch::{BatchGet, BatchGetKeys, BatchWrite, ItemKey};
-pub use borough_proto::conditions::{Condition, Severity};
-pub use borough_proto::doctor::{Finding, Level, Report};
-pub use borough_proto::error::{Outcome, Problem, ProblemMembers, ProblemType, ProblemType as ProblemKind};
-pub use borough_proto::http_api;
-pub use borough_proto::http_api::Expand;
-pub use borough_proto::secret::Secret;
-pub use borough_proto::session::BadToken;
+pub use borough_proto::data::session::BadToken;
+pub use borough_proto::health::conditions::{Condition, Severity};
+pub use borough_proto::health::doctor::{Finding, Level, Report};
+pub use borough_proto::rest::error::{
+    Outcome, Problem, ProblemMembers, ProblemType, ProblemType as ProblemKind,
+};
+pub use borough_proto::rest::http_api;
+pub use borough_proto::rest::http_api::Expand;
+pub use borough_proto::text::secret::Secret;
 pub use builder::{BuildError, ClientBuilder};
 pub use client::{Client, Session};
 pub use collection::{Collection, Sorted};
@@ -89,8 +91,7 @@ pub use writes::optimistic::Transaction;
 pub use writes::transaction::{DocumentKey, Snapshot, Transact};
 pub use writes::update::{Edit, Update};
 // For `borough bench`, which opens its own connections. Not part of the stable API.
-#[doc(hidden)]
-pub use borough_proto::http_client::tls_config;
+pub use borough_net::http_client::tls_config;
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]

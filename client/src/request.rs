@@ -5,8 +5,8 @@ use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::Expand;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::Expand;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde::Serialize;

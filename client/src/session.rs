@@ -4,7 +4,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(any(test, feature = "direct"))]
 use borough_proto::ShardId;
-use borough_proto::session::Session as Seen;
+use borough_proto::data::session::Session as Seen;
 
 /// The token that a session's calls share. Answers may come back in any order, so each is merged
 /// into what is held and never replaces it.

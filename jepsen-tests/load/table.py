@@ -1,7 +1,7 @@
 """For each route, its largest and its costliest legal request, and the data that they need.
 
 The limits are those of docs/reference/generated/limits.md, and the prices of work those of
-proto/src/contract/data/work.rs.
+proto/src/data/work.rs.
 """
 
 import base64

@@ -1,6 +1,6 @@
 """What a word search means, by brute force.
 
-It follows the rules at the top of proto/src/query/language/words.rs and words/normal.rs.
+It follows the rules at the top of proto/query/src/language/words.rs and words/normal.rs.
 It uses Python's Unicode tables instead of Borough's, so a test must avoid characters that are newer than Unicode 14.
 """
 

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_launch::local_cluster::{Port, start_servers};
-use borough_proto::http_api::{ClusterStatus, headers};
-use borough_proto::shard_count::SplitRules;
+use borough_launch::proxy::{End, Links};
+use borough_proto::cluster::shard_count::SplitRules;
+use borough_proto::rest::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
 use tempfile::TempDir;
 
@@ -16,7 +17,6 @@ use self::process::run;
 use crate::fault::callers::Callers;
 use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::proxy::{End, Links};
 use crate::wait::until;
 
 pub mod binary;

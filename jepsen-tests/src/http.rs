@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail, ensure};
 use borough_client::{Client, ClientBuilder};
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::http_api::headers;
 use borough_proto::limits::DEADLINE_MAX;
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::rest::http_api::headers;
 pub use reqwest::Method;
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use serde_json::Value;
@@ -19,7 +19,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// For plain requests without the checks of [`Http`]. reqwest's own constructors panic, because it is built without a
 /// crypto provider.
 pub fn raw_builder() -> reqwest::ClientBuilder {
-    reqwest::Client::builder().tls_backend_preconfigured(borough_proto::http_client::no_tls()).no_proxy()
+    reqwest::Client::builder().tls_backend_preconfigured(borough_net::http_client::no_tls()).no_proxy()
 }
 
 /// One GET on a new connection.

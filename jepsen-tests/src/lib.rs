@@ -32,8 +32,6 @@ macro_rules! deref {
     };
 }
 
-pub use borough_launch::proxy;
-
 pub mod cases;
 pub mod checker;
 pub mod cluster;

@@ -26,12 +26,12 @@ mod backups;
 mod cache;
 mod clock;
 mod judge;
-mod matrix;
+pub mod matrix;
 mod plan;
 pub mod prober;
 mod quota;
 mod report;
-mod rotation;
+pub mod rotation;
 pub mod timeline;
 
 use backups::Backups;

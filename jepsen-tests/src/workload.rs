@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use borough_client::Session;
-use borough_proto::error::Outcome;
 use borough_proto::limits::LIMIT_FACTOR_MAX;
+use borough_proto::rest::error::Outcome;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -427,7 +427,7 @@ impl Caller {
     /// Half of them are marked as random, which spares their claims.
     fn idempotency_key(&mut self) -> String {
         let prefix =
-            if self.values.is_multiple_of(2) { borough_proto::idempotency::RANDOM_PREFIX } else { "" };
+            if self.values.is_multiple_of(2) { borough_proto::data::idempotency::RANDOM_PREFIX } else { "" };
         format!("{prefix}{}", self.unique())
     }
 

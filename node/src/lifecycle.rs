@@ -5,18 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_node_storage::fault::crash;
+use borough_node_storage::identity::{DataDir, DataDirError};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::background::map_sync;
-use crate::config::Config;
-use crate::environment::{Environment, Incoming};
-use crate::fault::crash;
-use crate::fault::reorder;
-use crate::identity::{DataDir, DataDirError};
+use crate::base::config::Config;
+use crate::base::environment::{Environment, Incoming};
+use crate::base::fault::reorder;
+use crate::base::opening::Progress;
 use crate::node::{Advertised, Node};
-use crate::opening::Progress;
 
 mod admin_port;
 mod announce;
@@ -31,7 +31,6 @@ mod shutdown;
 mod supervise;
 
 use admin_port::AdminPort;
-#[doc(hidden)]
 pub use in_process::InProcess;
 #[cfg(test)]
 pub(crate) use open::build;

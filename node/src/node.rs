@@ -7,31 +7,34 @@ mod disk;
 mod engine;
 mod files;
 pub(crate) mod given_up;
+pub(crate) mod health;
 mod membership;
+pub(crate) mod quotas;
+pub mod readiness;
 mod reports;
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::pool::PoolSettings;
-use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::run::Run;
+use borough_net::exchange::pool::PoolSettings;
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_node_storage::fault::crash;
+use borough_node_storage::store::Engine as _;
+use borough_proto::cluster::run::Run;
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, ShardId, wire};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cache::Cache;
-use crate::clock;
-use crate::config::Config;
-use crate::fault::crash;
-use crate::fencing::{self, probe, runs};
-use crate::map::MapCell;
+use crate::base::cache::Cache;
+use crate::base::clock;
+use crate::base::config::Config;
+use crate::base::registry::Standing;
+use crate::cluster::fencing::{self, probe, runs};
+use crate::cluster::map::MapCell;
+use crate::cluster::traffic::warm;
 use crate::raft::{Group, Groups, OpenError, Peers};
-use crate::registry::Standing;
 use crate::shard::{Shard, ShardMachine};
-use crate::store::Engine as _;
-use crate::traffic::warm;
 
 pub(crate) use admission::Admission;
 pub(crate) use control::Control;
@@ -160,7 +163,7 @@ impl Node {
 
     /// Sizes the page caches of the replicas that are opened from now on.
     pub fn share_engine_cache(&self, map: &ClusterMap) {
-        self.disk.engine.share_cache(crate::cache_shares::of(map.wire(), self.node_id()));
+        self.disk.engine.share_cache(crate::base::cache_shares::of(map.wire(), self.node_id()));
     }
 
     /// Opens replicas that the map gives this node and removes those it no longer gives.

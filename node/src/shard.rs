@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use borough_node_storage::store::{Space, StoreError};
 use borough_proto::{ClusterMap, wire};
+use borough_state::reshard::Phase;
+use borough_state::txn::Table;
+use borough_state::{Visibility, stored_key};
 use bytes::Bytes;
 
 use crate::raft::{Group, ReadError};
-use crate::state::reshard::Phase;
-use crate::state::txn::Table;
-use crate::state::{self, Visibility, stored_key};
-use crate::store::{Space, StoreError};
 
 mod apply_view;
 mod backlog_risks;
@@ -122,11 +122,11 @@ impl Found {
     /// Adds the cache's answer for the key `stored`.
     fn add(&mut self, stored: &Bytes, (record, cache_hit): (Option<Bytes>, bool)) -> Result<(), StoreError> {
         let document = match &record {
-            Some(record) => Some(state::decode_document(stored, record)?),
+            Some(record) => Some(borough_state::decode_document(stored, record)?),
             None => None,
         };
         let document =
-            document.filter(|document| match state::visibility(document.expires_ms, self.now_ms) {
+            document.filter(|document| match borough_state::visibility(document.expires_ms, self.now_ms) {
                 Visibility::Visible => true,
                 Visibility::Expired => {
                     let deadline = document.expires_ms.unwrap_or(0);
@@ -223,7 +223,7 @@ impl Shard {
         now_ms: u64,
         bytes_max: usize,
     ) -> Result<ReadNow, StoreError> {
-        let header @ state::Header { time_ms, .. } = self.machine.header();
+        let header @ borough_state::Header { time_ms, .. } = self.machine.header();
         if header.is_closed() || !self.machine.locks.holders(|table| holders_of(table, keys)).is_empty() {
             return Ok(ReadNow::Waits);
         }
@@ -265,7 +265,7 @@ impl Shard {
         wait: Wait,
     ) -> Result<(Vec<wire::Document>, bool, u64), ShardReadError> {
         let scan = Arc::new(scan);
-        let holders = |table: &Table| table.holders_in(state::scan_range(&scan));
+        let holders = |table: &Table| table.holders_in(borough_state::scan_range(&scan));
         let page = self.read_committed(now_ms, wait, holders, || self.page(&scan, now_ms)).await?;
         self.machine.reads.fetch_add(page.items.len() as u64, Ordering::Relaxed);
         let index = self.group.state.settle().await;
@@ -273,13 +273,17 @@ impl Shard {
         Ok((page.items, page.more, index))
     }
 
-    async fn page(&self, scan: &Arc<wire::Scan>, now_ms: u64) -> Result<(state::Page, u64), ShardReadError> {
+    async fn page(
+        &self,
+        scan: &Arc<wire::Scan>,
+        now_ms: u64,
+    ) -> Result<(borough_state::Page, u64), ShardReadError> {
         let (space, scan) = (self.group.state.space(), Arc::clone(scan));
         // A page is up to a thousand documents: not on a thread that serves others.
         let turn = Arc::clone(&self.machine.scans.pages).acquire_owned().await;
-        let scanning = crate::blocking::run(move || {
+        let scanning = crate::base::blocking::run(move || {
             let _turn = turn;
-            state::page(&space.space, &scan, now_ms)
+            borough_state::page(&space.space, &scan, now_ms)
         })
         .await;
         let page = scanning??;
@@ -314,7 +318,7 @@ impl Shard {
                 return Ok(result);
             }
             // `now_ms` is the shard's time from before a repair, or that of a clock which has been corrected.
-            if now_ms > crate::clock::now_ms().saturating_add(TICK_AHEAD_MS_MAX) {
+            if now_ms > crate::base::clock::now_ms().saturating_add(TICK_AHEAD_MS_MAX) {
                 return Err(ShardReadError::Time("it was set back during the read".to_owned()));
             }
             // Only the leader's clock has hidden a document, which a write in the log may still renew.

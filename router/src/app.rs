@@ -5,14 +5,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::admission::{Admission, Delayed};
-use borough_proto::exchange::local::LocalNode;
-use borough_proto::exchange::memory::{self, Amount, Limit, MemoryBudget};
-use borough_proto::exchange::{Answer, Forwarder};
-use borough_proto::metrics::{Process, recorder};
+use borough_net::exchange::local::LocalNode;
+use borough_net::exchange::{Answer, Forwarder};
+use borough_net::load::admission::{Admission, Delayed};
+use borough_net::load::memory::{self, Amount, Limit, MemoryBudget};
+use borough_net::metrics::{Process, recorder};
+use borough_proto::ShardId;
+use borough_proto::cluster::format;
+use borough_proto::rest::error::ProblemType;
 use borough_proto::wire::ReadReply;
-use borough_proto::{ShardId, format};
 use http::{HeaderMap, HeaderValue};
 use tokio::sync::{Mutex, Semaphore};
 

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use borough_net::exchange::cluster_time;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::cluster_time;
-use borough_proto::http_api::{Grant, valid_bearer_token};
+use borough_proto::cluster::token::{self, Digest};
 use borough_proto::limits::BEARER_TOKEN_BYTES_MAX;
-use borough_proto::token::{self, Digest};
+use borough_proto::rest::http_api::{Grant, valid_bearer_token};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 

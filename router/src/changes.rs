@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::changes::ChangesError;
-use borough_proto::http_api::format_time;
+use borough_net::exchange::changes::ChangesError;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::format_time;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 

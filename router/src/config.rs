@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use borough_proto::exchange::admission;
-use borough_proto::exchange::channel::{ChannelSettings, outbound_address};
-use borough_proto::http_api::{Grant, valid_collection_name};
+use borough_net::exchange::channel::{ChannelSettings, outbound_address};
+use borough_net::load::admission;
+use borough_net::tls::ClusterTlsConfig;
+use borough_proto::cluster::token::{ALL_RIGHTS, Digest, cluster_wide};
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX, DEADLINE_MAX, DOCUMENT_BYTES_MAX, TOKENS_MAX};
-use borough_proto::tls::ClusterTlsConfig;
-use borough_proto::token::{ALL_RIGHTS, Digest, cluster_wide};
+use borough_proto::rest::http_api::{Grant, valid_collection_name};
 use garde::Validate;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::Forwarder;
+use borough_net::exchange::Forwarder;
 
 use crate::app::App;
 use crate::config::Config;

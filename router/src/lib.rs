@@ -1,6 +1,6 @@
 //! Borough's stateless router: REST in, coalesced streams to the shard leaders out.
 //!
-//! It watches the cluster map, turns an id into a shard and a request into a call of [`borough_proto::exchange`], and what
+//! It watches the cluster map, turns an id into a shard and a request into a call of [`borough_net::exchange`], and what
 //! comes back into JSON. It keeps nothing that another router would miss.
 
 mod api;

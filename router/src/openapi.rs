@@ -11,9 +11,9 @@ use axum::extract::Request;
 use axum::middleware::{Next, from_fn};
 use axum::response::Response;
 use axum::routing::get;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api;
-use borough_proto::listen::lobby::SharedBody;
+use borough_net::listen::lobby::SharedBody;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api;
 use bytes::Bytes;
 use http::header::{CONTENT_SECURITY_POLICY, CONTENT_TYPE};
 use http::{HeaderValue, StatusCode};
@@ -62,7 +62,7 @@ fn pages() -> Router<Arc<App>> {
 
 #[cfg(not(feature = "api-docs"))]
 fn pages() -> Router<Arc<App>> {
-    let missing = borough_proto::build_info::missing_feature("interactive API reference", "api-docs");
+    let missing = borough_proto::health::build_info::missing_feature("interactive API reference", "api-docs");
     let notice = get(format!("The API is described at /openapi.json, but {missing}.\n"));
     Router::new().route("/docs", notice.clone()).route("/docs/", notice)
 }
@@ -131,7 +131,7 @@ fn description() -> serde_json::Value {
         (name = "admin", description = "The control plane."),
         (name = "process", description = "Health, metrics and this description."),
     ),
-    components(schemas(borough_proto::conditions::Condition, http_api::Growth, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::EmbeddedRouter, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
+    components(schemas(borough_proto::health::conditions::Condition, http_api::Growth, http_api::LastBackup, http_api::StandbyInfo, http_api::StartProgress, http_api::EmbeddedRouter, http_api::Page, http_api::Record, http_api::BatchRestore, http_api::BatchAdd, http_api::ChangeOptions), responses(problems::Problem)),
 )]
 struct Description;
 

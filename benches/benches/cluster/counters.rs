@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use borough::local_cluster::LocalCluster;
+use borough_launch::local_cluster::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::requests::median;

@@ -5,8 +5,8 @@ use std::io::{BufWriter, Write as _};
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use borough::local_cluster::LocalCluster;
 use borough_benches::options::Options;
+use borough_launch::local_cluster::LocalCluster;
 use tokio::time::Instant;
 
 use crate::Usage;

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::LocalCluster;
-use borough_proto::http_api::{format_time, parse_time};
-use borough_proto::token::now_ms;
+use borough_launch::local_cluster::LocalCluster;
+use borough_proto::cluster::token::now_ms;
+use borough_proto::rest::http_api::{format_time, parse_time};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use hdrhistogram::Histogram;
 use reqwest::RequestBuilder;

@@ -1,8 +1,8 @@
 //! What `IN` costs relative to a query of one value, and `:update` relative to a PUT.
 
 use anyhow::{Result, ensure};
-use borough::local_cluster::LocalCluster;
 use borough_benches::options::Options;
+use borough_launch::local_cluster::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::requests::{compare, create_index, load, put, request};

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::time::Instant;
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::LocalCluster;
 use borough_benches::options::Options;
+use borough_launch::local_cluster::LocalCluster;
 
 use crate::import;
 

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use borough::local_cluster::{LocalCluster, Zones};
-use borough_proto::http_api::headers;
+use borough_launch::local_cluster::{LocalCluster, Zones};
+use borough_proto::rest::http_api::headers;
 use futures::future::try_join_all;
 use reqwest::{Client, RequestBuilder, Response};
 use serde_json::json;

@@ -3,12 +3,12 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, anyhow, ensure};
-use borough::local_cluster::LocalCluster;
 use borough_benches::load::Load;
 use borough_benches::mix::{Kind, Mix};
 use borough_benches::options::Options;
 use borough_benches::report::Latency;
 use borough_benches::service::Service;
+use borough_launch::local_cluster::LocalCluster;
 use serde_json::{Value, json};
 
 use crate::Usage;

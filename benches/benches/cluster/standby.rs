@@ -5,8 +5,8 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough::local_cluster::{self, LocalCluster};
 use borough_benches::options::Options;
+use borough_launch::local_cluster::{self, LocalCluster};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Command;
 

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use anyhow::{Result, anyhow};
-use borough::local_cluster::LocalCluster;
 use borough_benches::load::Load;
 use borough_benches::mix::Mix;
 use borough_benches::options::Options;
 use borough_benches::report::Report;
 use borough_benches::service::Service;
 use borough_client::Client;
-use borough_proto::http_api::TokenRequest;
+use borough_launch::local_cluster::LocalCluster;
+use borough_proto::rest::http_api::TokenRequest;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// Enough to fill Raft's batches, and below `limits.queue-length-min`, so that nothing is refused.

@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::exchange::pool::{Caller, PoolSettings};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::secret::Secret;
-use borough_proto::tls::ClusterTls;
+use borough_net::exchange::backup::BackupClient;
+use borough_net::exchange::pool::{Caller, PoolSettings};
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_net::tls::ClusterTls;
+use borough_proto::text::secret::Secret;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 

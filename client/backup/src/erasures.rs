@@ -14,12 +14,12 @@ mod tests;
 use std::collections::{BTreeSet, HashMap};
 
 use anyhow::Result;
-use borough_proto::exchange::backup::{BackupClient, ERASED_EVERYWHERE};
-use borough_proto::key::hash_id;
+use borough_net::exchange::backup::{BackupClient, ERASED_EVERYWHERE};
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::CopyRecord;
 
 use self::search::Search;
-use crate::plan::Plan;
+use crate::chains::plan::Plan;
 use crate::{Event, Observer, Storage};
 
 /// The erasures after one point. The default has none and finds none, which is what `--even-if-erased` needs.

@@ -1,6 +1,6 @@
 //! What a backup, a verification or a restore reports while it runs.
 
-use borough_proto::http_api::format_time;
+use borough_proto::rest::http_api::format_time;
 use serde::{Serialize, Serializer};
 
 use crate::NotRestored;

@@ -68,9 +68,9 @@ mod subscription;
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result};
-use borough_proto::age::is_future;
-use borough_proto::http_api::format_time;
-use borough_proto::positions::{HashRange, Positions};
+use borough_proto::data::positions::{HashRange, Positions};
+use borough_proto::rest::http_api::format_time;
+use borough_proto::text::age::is_future;
 use borough_proto::wire;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -111,7 +111,6 @@ impl Damage {
     }
 
     /// Separates damage from failures of the storage, which say nothing about the file.
-    #[doc(hidden)]
     pub fn split<T>(result: Result<T>) -> Result<Result<T, Self>> {
         result.map(Ok).or_else(|error| error.downcast().map(Err))
     }

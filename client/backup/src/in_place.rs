@@ -33,12 +33,12 @@ mod write;
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, bail, ensure};
+use borough_net::exchange::backup::BackupClient;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::http_api::format_time;
 use borough_proto::limits::ID_BYTES_MAX;
-use borough_proto::query::path;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::{self, ChangeKind, Document};
+use borough_query::language::path;
 use serde::Serialize;
 
 use self::changes::Changes;
@@ -50,8 +50,8 @@ use self::spill::Spill;
 use self::targets::Target;
 pub use self::transactions::Transaction;
 pub use self::write::{Unrestored, apply, save};
+use crate::chains::plan::{Plan, Purpose, Side};
 use crate::erasures::Erasures;
-use crate::plan::{Plan, Purpose, Side};
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use borough_proto::encoding;
+use borough_proto::text::encoding;
 use ring::hmac;
 use serde::Serialize;
 

@@ -4,54 +4,47 @@
 //! A *cut* is one moment across all shards. A *chain* is a full backup and the increments that follow it, each of
 //! which ends with a cut. Errors are written for operators, and name the cause and the remedy.
 
-mod by_time;
-mod chain;
+mod chains;
 mod connection;
 mod erasures;
 mod event;
 pub mod format;
 mod hinted;
-#[doc(hidden)]
 pub mod in_place;
 mod keys;
-mod moment;
-mod plan;
-mod restore;
-mod retention;
+pub mod restore;
 mod standby;
 mod storage;
 #[cfg(test)]
 mod tests;
-mod verify;
+pub mod verify;
 mod worker;
-mod writer;
 
-pub use chain::Chain;
+pub use chains::chain::Chain;
+pub use chains::plan::{Documents, Point, Side, read_documents};
+pub use chains::writer::Writer;
 pub use connection::{Connection, connect};
 pub use event::{CutSummary, Event, Observer, Phase};
 pub use hinted::without_hint;
 pub use keys::{BadKeyFile, GeneratedKey, generate_key};
-pub use plan::{Documents, Point, Side, read_documents};
 pub use restore::{NotRestored, RestoreOptions, Restored, restore};
 pub use standby::{Promoted, Standby, StandbyState, StandbyStatus};
 pub use storage::{Storage, StorageOptions};
 pub use verify::{Report, verify};
 pub use worker::{BackupOptions, Part, Worker};
-pub use writer::Writer;
 
 fn now_ms() -> u64 {
     u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or_default()
 }
 
 /// The cluster's time, which one wrong clock cannot change.
-async fn cluster_time_ms(client: &borough_proto::exchange::backup::BackupClient) -> anyhow::Result<u64> {
+async fn cluster_time_ms(client: &borough_net::exchange::backup::BackupClient) -> anyhow::Result<u64> {
     Ok(Box::pin(client.time_ms()).await?)
 }
 
 /// The seconds since `time_ms` by this machine's clock, unless it is in the future.
-#[doc(hidden)]
 pub fn seconds_since(time_ms: u64) -> Option<f64> {
-    borough_proto::age::seconds_since(time_ms, now_ms())
+    borough_proto::text::age::seconds_since(time_ms, now_ms())
 }
 
 /// The time since `time_ms` by this machine's clock, or zero if it is in the future.

@@ -19,9 +19,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format;
-use borough_proto::positions::HashRange;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::cluster::format;
+use borough_proto::data::positions::HashRange;
 use borough_proto::wire;
 
 use self::choice::{Unfinished, choose, fingerprint, select, subscriptions_using};
@@ -29,9 +29,9 @@ pub(crate) use self::definitions::{violations, wait_for_index, wait_unless_block
 use self::install::{Claims, Installer};
 pub use self::outcome::{NotRestored, Restored};
 use self::point::Scope;
+use crate::chains::plan::{Plan, Purpose, Side, refuse_damage};
 use crate::erasures::Erasures;
 use crate::format::{Collection, Subscription};
-use crate::plan::{Plan, Purpose, Side, refuse_damage};
 use crate::verify::visit_files;
 use crate::{BackupOptions, Event, Observer, Phase, Point, Storage, Worker, cluster_time_ms, without_hint};
 

@@ -12,19 +12,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
+use borough_net::exchange::backup::BackupClient;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format;
-use borough_proto::http_api::StandbyInfo;
-use borough_proto::positions::HashRange;
+use borough_proto::cluster::format;
+use borough_proto::data::positions::HashRange;
+use borough_proto::rest::http_api::StandbyInfo;
 use borough_proto::wire::standby::Phase::{Installed, Installing, Promoting};
 use borough_proto::wire::{self, StandbyRound};
 use serde::Serialize;
 use tokio::time::Instant;
 
+use crate::chains::plan::Plan;
 use crate::erasures::Erasures;
 use crate::format::{Cut, Damage};
-use crate::plan::Plan;
 use crate::restore::install::{Claims, Installer};
 use crate::restore::wait_for_index;
 use crate::verify::check_files;

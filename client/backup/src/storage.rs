@@ -133,7 +133,7 @@ impl Storage {
 
     #[cfg(not(feature = "s3"))]
     fn bucket(_: &str, _: &StorageOptions) -> Result<Self> {
-        bail!(borough_proto::build_info::missing_feature("S3 support", "s3"))
+        bail!(borough_proto::health::build_info::missing_feature("S3 support", "s3"))
     }
 
     /// The same for every spelling of one location.

@@ -6,15 +6,16 @@ use std::fs;
 use std::io::Write as _;
 use std::time::Duration;
 
-use borough_proto::positions::Positions;
+use borough_proto::data::positions::Positions;
 use borough_proto::wire::{self, CopyRecord};
 use tempfile::TempDir;
 
-use crate::by_time::last_until;
-use crate::chain::head_file;
+use crate::chains::by_time::last_until;
+use crate::chains::chain::head_file;
+use crate::chains::retention;
 use crate::format::data::{Builder, decompress};
 use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, Subscription, decode_json, encode_json, sha256};
-use crate::{Chain, Point, Storage, read_documents, retention, verify};
+use crate::{Chain, Point, Storage, read_documents, verify};
 
 struct Backup {
     dir: TempDir,
@@ -415,7 +416,7 @@ fn a_cut_keeps_the_folding_of_an_index_and_names_only_the_new_one() {
 
 #[test]
 fn a_cut_keeps_references_apart_from_indexes() {
-    use borough_proto::http_api::{OnDelete, ReferenceDefinition};
+    use borough_proto::rest::http_api::{OnDelete, ReferenceDefinition};
 
     let source = wire::CollectionInfo { id: 1, name: "comments".into(), ..Default::default() };
     let target = wire::CollectionInfo { id: 2, name: "tickets".into(), sort_key: true, ..Default::default() };

@@ -11,8 +11,8 @@ use borough_proto::wire::CopyRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 
+use crate::chains::plan::Plan;
 use crate::format::{Damage, DataFile, NOT_ENCRYPTED};
-use crate::plan::Plan;
 use crate::{Chain, Event, Observer, Phase, Storage};
 
 const PARALLEL_FILES: usize = 4;

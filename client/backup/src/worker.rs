@@ -18,17 +18,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_proto::age::is_future;
-use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::format::Feature;
+use borough_net::exchange::backup::{BackupClient, BackupError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::text::age::is_future;
 use borough_proto::wire::ChainGap;
 use tokio::time::Instant;
 
-use crate::chain::CUTS_MAX;
+use crate::chains::chain::CUTS_MAX;
+use crate::chains::retention;
 use crate::format::{Damage, Head};
 use crate::hinted::hinted;
 use crate::storage::is_full;
-use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms, retention};
+use crate::{Chain, CutSummary, Event, Observer, Storage, cluster_time_ms, now_ms};
 use lease::Lease;
 pub use pages::Part;
 use pipeline::Pipeline;
@@ -106,7 +107,7 @@ impl<'a> Worker<'a> {
 
     /// Stores one cut. Parts other than the first only copy documents, and return `None`.
     pub async fn run(&mut self) -> Result<Option<CutSummary>> {
-        ensure!(self.client.map().await?.standby().is_none(), borough_proto::standby::NO_COPY);
+        ensure!(self.client.map().await?.standby().is_none(), borough_proto::cluster::standby::NO_COPY);
         if !self.options.part.is_first() {
             Box::pin(self.assist()).await?;
             (self.succeeded, self.options.full) = (true, false);

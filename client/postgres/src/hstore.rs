@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::Result;
-use borough_proto::time::Time;
+use borough_proto::data::time::Time;
 use jiff::SignedDuration;
 use jiff::civil::date;
 use serde_json::value::{RawValue, to_raw_value};

@@ -1,7 +1,6 @@
 //! Moves tables from a running PostgreSQL into Borough.
 
 pub mod connection;
-#[doc(hidden)]
 pub mod errors;
 pub mod fallback;
 pub mod hstore;

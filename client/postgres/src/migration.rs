@@ -14,7 +14,6 @@ mod omissions;
 mod pgoutput;
 pub mod plan;
 pub mod propose;
-#[doc(hidden)]
 pub mod references;
 pub mod sequences;
 mod session;
@@ -23,5 +22,4 @@ pub mod source;
 mod spelling;
 pub mod table;
 mod translate;
-#[doc(hidden)]
 pub mod unplanned;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, Error, Result, anyhow, ensure};
-use borough_proto::encoding;
+use borough_proto::text::encoding;
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -125,7 +125,7 @@ impl TryFrom<String> for Timeout {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         let allowed = Duration::from_secs(1)..=Duration::from_secs(600);
-        borough_proto::units::duration(&text)
+        borough_proto::text::units::duration(&text)
             .ok()
             .filter(|timeout| allowed.contains(timeout))
             .map(Self)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::limits::RETRY_DELAY_MAX;
 use tokio::time::Instant;
 

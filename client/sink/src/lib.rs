@@ -91,7 +91,7 @@ impl Sinks {
         }
         #[cfg(not(feature = "postgres"))]
         if let Some(table) = config.tables.postgres.first() {
-            let cause = borough_proto::build_info::missing_feature("PostgreSQL support", "postgres");
+            let cause = borough_proto::health::build_info::missing_feature("PostgreSQL support", "postgres");
             return Err(config.error(table.url.span(), cause));
         }
         Ok(Self {
@@ -221,7 +221,7 @@ impl Destination {
 
     #[cfg(not(feature = "kafka"))]
     fn kafka(config: &Config, table: &config::Kafka) -> Result<Self> {
-        let cause = borough_proto::build_info::missing_feature("Kafka support", "kafka");
+        let cause = borough_proto::health::build_info::missing_feature("Kafka support", "kafka");
         Err(config.error(table.brokers.span(), cause))
     }
 

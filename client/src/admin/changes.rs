@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{ChangeOptions, Collection, CollectionPatch, Images};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{ChangeOptions, Collection, CollectionPatch, Images};
 use http::header::IF_MATCH;
 use http::{HeaderValue, Method};
 

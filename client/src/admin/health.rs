@@ -2,10 +2,10 @@
 
 use std::time::UNIX_EPOCH;
 
-use borough_proto::conditions::Condition;
-use borough_proto::doctor::Report;
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{ClusterDetails, ClusterEventList};
+use borough_proto::health::conditions::Condition;
+use borough_proto::health::doctor::Report;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{ClusterDetails, ClusterEventList};
 use http::Method;
 use serde::de::DeserializeOwned;
 
@@ -35,7 +35,7 @@ impl Admin {
         };
         let view = self.read::<ClusterDetails>("get the router's view", "cluster?source=router").await;
         let seen = view.map(|view| view.conditions_at(now_ms)).unwrap_or_default();
-        let explains = |found: &Condition| found.is(borough_proto::conditions::Kind::NO_QUORUM);
+        let explains = |found: &Condition| found.is(borough_proto::health::conditions::Kind::NO_QUORUM);
         if seen.iter().any(explains) { Ok(seen) } else { Err(error) }
     }
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use borough_proto::error::Outcome;
-use borough_proto::format::Feature;
-use borough_proto::http_api::{
+use borough_proto::cluster::format::Feature;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{
     DefinitionBatch, DefinitionResults, Folding, Index, IndexDefinition, IndexList,
 };
 use http::Method;
@@ -64,7 +64,6 @@ impl Admin {
     ///
     /// # Errors
     /// The refusal of the first change, or when the request fails or times out.
-    #[doc(hidden)]
     pub async fn change_definitions(&self, batch: &DefinitionBatch) -> Result<DefinitionResults> {
         let operation = "change definitions".to_owned();
         let out = Outgoing::write(Method::POST, "/admin/v1/definitions:batchChange".to_owned()).repeatable();

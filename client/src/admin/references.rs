@@ -1,7 +1,7 @@
 //! Creating, listing and deleting references.
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{Reference, ReferenceDefinition, ReferenceList};
 use http::Method;
 
 use crate::admin::indexes::POLL_EVERY;

@@ -1,7 +1,9 @@
 //! Creating, inspecting, seeking, redriving and deleting subscriptions.
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{RedriveResult, SubscriptionList, SubscriptionOptions, SubscriptionStatus};
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{
+    RedriveResult, SubscriptionList, SubscriptionOptions, SubscriptionStatus,
+};
 use http::Method;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! Tokens and the cluster's security state.
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
 use http::Method;
 
 use super::Admin;

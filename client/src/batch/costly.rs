@@ -6,8 +6,8 @@
 //! - The cluster stores the refusal under the batch's idempotency key, so no earlier attempt can still apply the write.
 //! - A write is resent only if it passes no write that it depends on.
 
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
 use tokio::time::Instant;
 
 use super::{Item, ItemAction, send};

@@ -6,9 +6,9 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatus, LeaseStatusList};
 use borough_proto::limits::{DEADLINE_MAX, LEASE_MAX};
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{Delivery, DeliveryList, LeaseStatus, LeaseStatusList};
 use http::Method;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -79,13 +79,11 @@ impl Job {
     }
 
     /// For the sinks, in a handler that then fails: the job keeps its attempt.
-    #[doc(hidden)]
     pub fn mark_unstarted(&self) {
         self.mark_unstarted_for(Duration::ZERO);
     }
 
     /// Like [`Self::mark_unstarted`], and the next delivery waits for `delay`.
-    #[doc(hidden)]
     pub fn mark_unstarted_for(&self, delay: Duration) {
         self.retry.get_or_init(|| Redelivery::Unstarted(delay));
     }
@@ -156,7 +154,6 @@ impl Subscription {
     ///
     /// # Errors
     /// [`Error::NotFound`] without the subscription, or when the request fails or times out.
-    #[doc(hidden)]
     pub async fn generation(&self) -> Result<Option<String>> {
         let body = json!({ "subscription": self.name, "ackIds": [] });
         Ok(self.post::<LeaseStatusList>("acknowledge", &body, Duration::ZERO).await?.generation)

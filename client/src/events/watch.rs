@@ -6,9 +6,9 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::Images;
 use borough_proto::limits::PAGE_SIZE_MAX;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::Images;
 use futures::Stream;
 use futures::future::BoxFuture;
 use http::Method;

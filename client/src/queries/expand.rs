@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{Expand, ReadKey};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{Expand, ReadKey};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 

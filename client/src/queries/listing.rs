@@ -8,8 +8,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api;
 use futures::Stream;
 use futures::future::BoxFuture;
 use serde::de::DeserializeOwned;

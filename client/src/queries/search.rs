@@ -4,11 +4,11 @@ use std::marker::PhantomData;
 use std::ops::RangeBounds;
 use std::time::SystemTime;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{
     AggregateItem, AggregateReply, AggregateRequest, Aggregation, QueryItem, QueryPlan, QueryRequest,
 };
-use borough_proto::query::Expression;
+use borough_query::Expression;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, TryStreamExt as _};
 use serde::de::DeserializeOwned;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 
 use crate::batch::ItemKey;
 use crate::error::{Error, Result};

@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use borough_proto::query::path::{canonical, guess};
+use borough_query::language::path::{canonical, guess};
 use serde_json::Value;
 
 /// One step of a [`path`].
@@ -96,7 +96,7 @@ pub(crate) fn timestamp(time: SystemTime) -> String {
 mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
-    use borough_proto::query::Expression;
+    use borough_query::Expression;
 
     use super::*;
 

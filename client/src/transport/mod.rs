@@ -9,12 +9,12 @@ pub(crate) mod rest;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{self, AddRequest, BatchKey, TransactionOp, UpdateRequest};
 use borough_proto::limits;
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{self, AddRequest, BatchKey, TransactionOp, UpdateRequest};
 use bytes::Bytes;
 
-pub(crate) use borough_proto::http_api::{BatchItem, BatchOp, BatchReply};
+pub(crate) use borough_proto::rest::http_api::{BatchItem, BatchOp, BatchReply};
 
 use self::cache::{Cache, Found, Lookup, Miss, Moment, Scope, Writing};
 use crate::document::{Etag, RawDoc};

@@ -4,8 +4,8 @@ use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::AddRequest;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::AddRequest;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

@@ -2,7 +2,7 @@
 
 use std::future::IntoFuture;
 
-use borough_proto::http_api::{DeleteAllRequest, Deletion};
+use borough_proto::rest::http_api::{DeleteAllRequest, Deletion};
 use futures::future::BoxFuture;
 
 use crate::client::Core;

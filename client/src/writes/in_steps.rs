@@ -2,8 +2,8 @@
 
 use std::future::IntoFuture;
 
-use borough_proto::http_api::{DeleteInStepsRequest, StepwiseDeletion};
-use borough_proto::idempotency::position_of;
+use borough_proto::data::idempotency::position_of;
+use borough_proto::rest::http_api::{DeleteInStepsRequest, StepwiseDeletion};
 use futures::future::BoxFuture;
 
 use crate::client::Core;

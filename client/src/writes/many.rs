@@ -9,8 +9,8 @@ use std::collections::HashSet;
 use std::future::IntoFuture;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::UpdateRequest;
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::UpdateRequest;
 use futures::future::BoxFuture;
 use serde_json::Value;
 use tokio::time::Instant;

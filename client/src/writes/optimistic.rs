@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use borough_proto::backoff::Backoff;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::TransactionOp;
+use borough_net::backoff::Backoff;
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::TransactionOp;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;

@@ -4,8 +4,8 @@ use std::future::IntoFuture;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::TransactionOp;
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::TransactionOp;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

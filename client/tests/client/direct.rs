@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use crate::node::{Nodes, Refuse};
-use crate::support::{User, ann};
 use borough_client::{Client, Error, Etag, Outcome};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire;
 use futures::TryStreamExt as _;
 use serde_json::{Value, json};
+
+use crate::node::{Nodes, Refuse};
+use crate::support::{User, ann};
 
 fn client(nodes: &Nodes) -> Client {
     Client::builder().direct(nodes.addrs()).deadline(Duration::from_secs(10)).build().unwrap()

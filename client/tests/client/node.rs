@@ -8,7 +8,6 @@ mod fake;
 use std::sync::{Arc, Mutex};
 
 use borough_proto::wire::{self, data_reply, data_request};
-use borough_proto::{format, key};
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use borough_client::{Client, ClientBuilder};
-use borough_proto::secret::Secret;
+use borough_proto::text::secret::Secret;
 use clap::{Args, ValueEnum};
 
 /// Which router a command talks to.

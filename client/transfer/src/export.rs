@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json, Listing};
-use borough_proto::http_api::{Collection, Record};
+use borough_proto::rest::http_api::{Collection, Record};
 use futures::{StreamExt, TryStreamExt, stream};
 
 use crate::cli::ExportArgs;
@@ -109,7 +109,7 @@ async fn write_full(client: &Client, args: &ExportArgs, out: &mut Output) -> Res
     if collections.is_empty()
         && client.admin().describe_cluster().await.is_ok_and(|status| status.standby.is_some())
     {
-        anyhow::bail!(borough_proto::standby::NO_COPY);
+        anyhow::bail!(borough_proto::cluster::standby::NO_COPY);
     }
     let mut sections = Vec::new();
     for details in &collections {

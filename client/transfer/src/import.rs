@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use borough_client::{Client, Error};
-use borough_proto::document::{DOCUMENT_ADD_ID, present};
+use borough_proto::data::document::{DOCUMENT_ADD_ID, present};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;

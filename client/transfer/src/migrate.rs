@@ -20,15 +20,15 @@ use crate::cli::Target;
 use crate::import::REQUEST_DEADLINE;
 use crate::stdio::{print_data, say};
 
-mod abort;
-mod cutover;
-mod follow;
+pub mod abort;
+pub mod cutover;
+pub mod follow;
 mod lease;
 mod references;
 mod rules;
 mod scan;
 mod state;
-mod status;
+pub mod status;
 mod sync;
 mod worker;
 

@@ -5,7 +5,7 @@
 
 use std::io::{self, IsTerminal as _, Write};
 
-use borough_proto::escape;
+use borough_proto::text::escape;
 
 /// Whoever reads stdout has closed it.
 #[derive(Debug, thiserror::Error)]
@@ -18,7 +18,6 @@ pub fn say(line: &str) {
 }
 
 /// The same for several lines.
-#[doc(hidden)]
 pub fn say_lines(text: &str) {
     // With stderr closed there is nobody to tell.
     let _unheard = writeln!(io::stderr().lock(), "{}", escape::lines(text));
@@ -43,7 +42,6 @@ pub fn print(text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When stdout cannot be written.
-#[doc(hidden)]
 pub fn print_data(text: &str) -> anyhow::Result<()> {
     // JSON allows the control characters from U+007F on in strings, and some terminals obey them.
     let shown =
@@ -55,7 +53,6 @@ pub fn print_data(text: &str) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// When stdout cannot be written.
-#[doc(hidden)]
 pub fn print_raw(text: &str) -> anyhow::Result<()> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(text.as_bytes()).and_then(|()| stdout.flush()) {

@@ -2,7 +2,7 @@
 
 use axum::http::HeaderValue;
 use axum::response::Response;
-use borough_proto::http_api::headers;
+use borough_proto::rest::http_api::headers;
 
 /// Adds the header by which the client recognises a router.
 pub async fn as_router(mut response: Response) -> Response {

@@ -1,6 +1,6 @@
 /**
  * What a session has seen. Responses arrive in any order, so their tokens are merged, and never
- * replace each other. The format is that of `proto/src/contract/data/session.rs`.
+ * replace each other. The format is that of `proto/src/data/session.rs`.
  */
 
 import { SESSION_SHARDS_MAX } from "./limits.js";

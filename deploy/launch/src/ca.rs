@@ -10,23 +10,22 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use borough_proto::conditions::certificate::CA_NAME;
-use borough_proto::tls::{Certificate, Role, key_digest, parse_pem};
-use borough_proto::{reload, token};
+use borough_net::reload;
+use borough_net::tls::{Certificate, Role, key_digest, parse_pem};
+use borough_proto::cluster::token;
+use borough_proto::health::conditions::certificate::CA_NAME;
 use data_encoding::HEXLOWER;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, PublicKeyData,
 };
 
-#[doc(hidden)]
 pub mod renewal;
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// New certificates must be valid on machines whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(3600);
 /// Every server's certificate has these.
-#[doc(hidden)]
 pub const LOCAL_NAMES: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
 pub const PRIVATE: u32 = 0o600;
 pub const PUBLIC: u32 = 0o644;
@@ -128,7 +127,6 @@ pub fn extend(dir: &Path, role: &str, days: u32) -> Result<String> {
 }
 
 /// What [`Certificate::key`] is for every certificate of `ROLE.key`.
-#[doc(hidden)]
 pub fn digest_of_key(dir: &Path, role: &str) -> Result<token::Digest> {
     let key = read_key(dir, role)?;
     // It is never stored, and only gives the key the encoding that it has in a certificate.

@@ -4,11 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::http_api::TokenRequest;
-use borough_proto::secret::Secret;
-use borough_proto::tls::ClusterTls;
-use borough_proto::{token, wire};
+use borough_net::exchange::channel::ChannelSettings;
+use borough_net::tls::ClusterTls;
+use borough_proto::cluster::token;
+use borough_proto::rest::http_api::TokenRequest;
+use borough_proto::text::secret::Secret;
+use borough_proto::wire;
 use tonic::transport::Channel;
 
 /// The time limit of one call to a node.

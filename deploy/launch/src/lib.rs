@@ -4,7 +4,6 @@
 //! a change to them does not rebuild the test harness.
 
 pub mod ca;
-#[doc(hidden)]
 pub mod git;
 pub mod init;
 pub mod local_cluster;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use borough_client::{Client, Error};
-use borough_proto::http_api::{ClusterStatus, OperationStatus};
+use borough_proto::rest::http_api::{ClusterStatus, OperationStatus};
 use tokio::time::Instant;
 
 mod layout;
@@ -481,7 +481,7 @@ fn unready(status: &ClusterStatus, nodes: usize) -> Option<String> {
         return Some(format!("{up} of {nodes} nodes are up"));
     }
     let voters = nodes.min(usize::try_from(status.replication_factor).unwrap_or(usize::MAX));
-    let whole = |shard: &&borough_proto::http_api::ShardStatus| {
+    let whole = |shard: &&borough_proto::rest::http_api::ShardStatus| {
         shard.leader.is_some() && shard.replicas.len() >= voters
     };
     let done = status.shards.iter().filter(whole).count();

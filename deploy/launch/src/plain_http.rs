@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail};
-use borough_proto::http_client;
+use borough_net::http_client;
 use borough_proto::limits::ANSWER_BYTES_MAX;
 use bytes::Bytes;
 use http::Request;

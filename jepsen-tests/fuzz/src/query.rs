@@ -5,11 +5,11 @@
 
 use std::iter::successors;
 
-use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
-use borough_proto::query::Expression;
-use borough_proto::query::row::{Source, rows};
-use borough_proto::query::search::{Search, Selection, UrlQuery};
+use borough_proto::rest::http_api::{IndexDefinition, IndexField, QueryRequest};
 use borough_proto::{ClusterMap, wire};
+use borough_query::Expression;
+use borough_query::index::row::{Source, rows};
+use borough_query::planner::search::{Search, Selection, UrlQuery};
 use serde_json::json;
 
 /// # Panics

@@ -13,12 +13,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use borough_proto::ShardId;
-use borough_proto::document::{etag, parse_etag};
-use borough_proto::http_api::{format_ttl, parse_ttl};
-use borough_proto::idempotency::{CLAIM, position_of};
+use borough_proto::data::document::{etag, parse_etag};
+use borough_proto::data::idempotency::{CLAIM, position_of};
+use borough_proto::data::positions::HashRange;
+use borough_proto::data::session::Session;
 use borough_proto::limits::{BATCH_ITEMS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
-use borough_proto::positions::HashRange;
-use borough_proto::session::Session;
+use borough_proto::rest::http_api::{format_ttl, parse_ttl};
 use borough_router::fuzzing::{CacheControl, Cursor, Place, Snapshot, Tags};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

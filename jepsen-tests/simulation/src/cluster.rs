@@ -6,11 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use borough_node::config::EngineKind;
-use borough_node::store::Engine;
-use borough_node::{Config, blocking};
+use borough_node::Config;
+use borough_node::base::blocking;
+use borough_node::base::config::EngineKind;
+use borough_node_storage::store::Engine;
 use borough_proto::ShardId;
-use borough_proto::http_api::ClusterDetails;
+use borough_proto::rest::http_api::ClusterDetails;
 use futures::FutureExt as _;
 use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};

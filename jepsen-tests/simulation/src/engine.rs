@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_node::blocking::SIMULATED_WAIT;
-use borough_node::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
+use borough_node::base::blocking::SIMULATED_WAIT;
+use borough_node_storage::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

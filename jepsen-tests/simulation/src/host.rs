@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use borough_node::blocking::SIMULATED_WAIT;
-use borough_node::environment::{Accepted, Environment};
-use borough_node::store::Engine;
-use borough_node::wal::Driver;
+use borough_net::exchange::channel::ByteStream;
+use borough_node::base::blocking::SIMULATED_WAIT;
+use borough_node::base::environment::{Accepted, Environment};
 use borough_node::{Config, Progress};
-use borough_proto::exchange::channel::ByteStream;
+use borough_node_storage::store::Engine;
+use borough_node_storage::wal::Driver;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use borough_client::Client;
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
-use borough_proto::exchange::local;
-use borough_proto::http_api::ClusterDetails;
+use borough_net::exchange::channel::{ChannelSettings, cluster_client};
+use borough_net::exchange::local;
+use borough_proto::rest::http_api::ClusterDetails;
 use borough_proto::wire::operate_request::Call as Order;
 use borough_proto::{ClusterMap, wire};
 use jepsen_tests::record::Call;
@@ -17,11 +17,10 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
 
-use crate::bulk;
 use crate::caller::{Caller, transactions};
 use crate::network::{self, HostId, SimulatedNetwork};
-use crate::operations;
 use crate::vouchers::AnyNode;
+use crate::{bulk, operations};
 
 pub const COLLECTION: &str = "users";
 /// Has a unique index on `email`.

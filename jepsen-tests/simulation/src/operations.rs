@@ -3,8 +3,8 @@
 //! A condition excuses an operation only while its cause can last. Random faults leave no such cause, so there
 //! everything must end.
 
-use borough_proto::conditions::{Condition, Kind};
-use borough_proto::http_api::{ClusterDetails, OperationStatus};
+use borough_proto::health::conditions::{Condition, Kind};
+use borough_proto::rest::http_api::{ClusterDetails, OperationStatus};
 
 fn open(status: &ClusterDetails) -> impl Iterator<Item = &OperationStatus> {
     status.base.operations.iter().filter(|operation| operation.ended_ms.is_none())

@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
-use borough_proto::document::DOCUMENT_ADD_ID;
-use borough_proto::exchange::channel::data_client;
-use borough_proto::wire::{self, data_reply::Result as Answer, data_request::Op};
+use borough_net::exchange::channel::data_client;
+use borough_proto::data::document::DOCUMENT_ADD_ID;
+use borough_proto::wire;
+use borough_proto::wire::data_reply::Result as Answer;
+use borough_proto::wire::data_request::Op;
 use bytes::Bytes;
 
 use crate::load::channel;

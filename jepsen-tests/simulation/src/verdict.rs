@@ -4,18 +4,21 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_node::state::index::{Indexes, audit::Audit};
-use borough_node::state::txn::Table;
-use borough_node::state::{load_header, reshard::Phase};
-use borough_node::store::{Engine, Space};
+use borough_node_storage::store::{Engine, Space};
 use borough_proto::{ClusterMap, wire};
+use borough_state::index::Indexes;
+use borough_state::index::audit::Audit;
+use borough_state::load_header;
+use borough_state::reshard::Phase;
+use borough_state::txn::Table;
 use bytes::Bytes;
 use jepsen_tests::checker::keys::linearizable::{self, Bounds};
 use jepsen_tests::checker::transactions::transfer;
 use jepsen_tests::checker::{Report, Verdict, idempotent};
 use jepsen_tests::record::{Call, Kind};
 
-use crate::caller::{LISTS, PROCESS_STEP, transactions::LEDGER};
+use crate::caller::transactions::LEDGER;
+use crate::caller::{LISTS, PROCESS_STEP};
 use crate::load::is_impatient;
 use crate::network::{self, HostId};
 

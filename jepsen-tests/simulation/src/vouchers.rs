@@ -8,11 +8,11 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
+use borough_net::exchange::DataProtocol;
+use borough_net::exchange::channel::ByteStream;
+use borough_net::exchange::local::{LocalNode, Replies};
+use borough_net::exchange::mux::{CallError, Requests};
 use borough_node::{InProcess, Progress};
-use borough_proto::exchange::DataProtocol;
-use borough_proto::exchange::channel::ByteStream;
-use borough_proto::exchange::local::{LocalNode, Replies};
-use borough_proto::exchange::mux::{CallError, Requests};
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_proto::replicas::IndexCheck;
+use borough_proto::cluster::replicas::IndexCheck;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;

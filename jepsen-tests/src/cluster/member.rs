@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_launch::local_cluster::Server;
+use borough_launch::proxy::End;
 use nix::sys::signal::Signal;
 
 use super::STOP_LIMIT;
 use crate::cluster::binary;
 use crate::fault::preload::Shim;
-use crate::proxy::End;
 
 /// Why a node may end by itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

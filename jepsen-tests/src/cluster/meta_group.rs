@@ -3,8 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, bail, ensure};
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
-use borough_proto::http_api::ClusterStatus;
+use borough_net::exchange::channel::{ChannelSettings, cluster_client};
+use borough_proto::rest::http_api::ClusterStatus;
 use borough_proto::{ClusterMap, wire};
 
 use super::Cluster;

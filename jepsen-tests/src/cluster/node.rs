@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use borough_launch::local_cluster::{Port, Role, Server};
+use borough_launch::proxy::{End, Links};
 
 use super::HEAL_LIMIT;
 use super::member::Member;
 use crate::cluster::process::launch;
 use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::proxy::{End, Links};
 use crate::wait::until;
 
 /// A member whose role is node.

@@ -30,7 +30,7 @@ pub struct Options {
     /// Addresses for routers inside the nodes, which callers under test then use. A new node takes a free one, so
     /// replacing nodes needs one more than there are nodes. The harness itself still asks the separate routers.
     pub embedded_routers: usize,
-    /// Whether everything sent to a node passes a proxy that can hold, delay and break it ([`Links`](crate::proxy::Links)).
+    /// Whether everything sent to a node passes a proxy that can hold, delay and break it ([`Links`](borough_launch::proxy::Links)).
     pub links: bool,
     /// Whether nodes and routers run with a library that makes faults of disk and clocks ([`Shim`](crate::fault::preload::Shim)).
     pub preload: Option<Preload>,

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::replicas::{ContentHash, ReplicaList, Role};
+use borough_proto::cluster::replicas::{ContentHash, ReplicaList, Role};
 use futures::future::try_join_all;
 
 use crate::checker::{Report, equality};
@@ -132,7 +132,7 @@ fn still(hashes: &Hashes) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::replicas::ReplicaReport;
+    use borough_proto::cluster::replicas::ReplicaReport;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Splits and merges shards through the admin API.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::OperationStatus;
+use borough_proto::rest::http_api::OperationStatus;
 use serde_json::json;
 
 use crate::cluster::HEAL_LIMIT;

@@ -3,13 +3,13 @@
 use std::path::Path;
 
 use borough_launch::local_cluster::{Port, Role, Server};
+use borough_launch::proxy::End;
 
 use super::member::Member;
 use super::{Options, Timing, strings};
 use crate::cluster::process::launch;
 use crate::fault::preload::Shim;
 use crate::http::Http;
-use crate::proxy::End;
 
 /// A router, running or not.
 #[derive(Debug)]

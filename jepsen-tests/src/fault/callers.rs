@@ -8,16 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::http_api::headers;
+use borough_launch::proxy::listener;
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::headers;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::proxy::listener;
 
 const CHUNK_BYTES: usize = 16 << 10;
 /// Longer requests pass as they come.

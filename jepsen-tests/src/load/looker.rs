@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::ensure;
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::rest::http_api::ClusterStatus;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -104,7 +104,7 @@ fn fault(status: &ClusterStatus, truth: Truth) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::{NodeStatus, ShardStatus};
+    use borough_proto::rest::http_api::{NodeStatus, ShardStatus};
 
     use super::*;
 

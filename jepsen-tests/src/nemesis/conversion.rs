@@ -3,15 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::{ClusterDetails, OperationStatus};
+use borough_proto::rest::http_api::{ClusterDetails, OperationStatus};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::field::Field;
 use super::resharding::router;
-use crate::cluster::HEAL_LIMIT;
-use crate::cluster::reshard;
+use crate::cluster::{HEAL_LIMIT, reshard};
 use crate::wait::until;
 
 /// Longer than other faults keep a node down, and than a damaged replica waits for its repair.

@@ -5,18 +5,17 @@
 //! no write that it acknowledges may be lost.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{ClusterStatus, ShardStatus, headers};
-use borough_proto::key::hash_id;
+use borough_launch::proxy::{End, Links, Rule};
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{ClusterStatus, ShardStatus, headers};
 use futures::future::{join_all, try_join_all};
 use serde_json::{Value, json};
 
 use super::ProductFailure;
 use super::field::Field;
-use crate::cluster::indexes;
-use crate::cluster::{Cluster, HEAL_LIMIT};
+use crate::cluster::{Cluster, HEAL_LIMIT, indexes};
 use crate::http::{Answer, Call, Http};
-use crate::proxy::{End, Links, Rule};
 use crate::wait::until;
 
 /// The deadline of requests that may need the other side.

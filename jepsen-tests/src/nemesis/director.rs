@@ -313,7 +313,7 @@ impl Director {
             Box::pin(self.end(&field, fault)).await?;
         }
         field.with(|cluster| {
-            cluster.links.iter().for_each(crate::proxy::Links::heal);
+            cluster.links.iter().for_each(borough_launch::proxy::Links::heal);
             cluster.callers.iter().for_each(crate::fault::callers::Callers::heal);
         });
         self.record("heal", json!({"phase": "start"}), None);

@@ -4,7 +4,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::rest::http_api::ClusterStatus;
 
 use crate::cluster::{Cluster, status};
 use crate::http::Http;

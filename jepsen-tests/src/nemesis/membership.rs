@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::OperationStatus;
+use borough_proto::rest::http_api::OperationStatus;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};

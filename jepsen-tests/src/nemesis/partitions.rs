@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
+use borough_launch::proxy::{End, Rule, Rules, Way};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
 use super::Nemesis;
 use crate::cluster::Cluster;
-use crate::proxy::{End, Rule, Rules, Way};
 
 const HOLD: Rule = Rule { hold: true, delay: Duration::ZERO, reset: 0.0 };
 

@@ -1,7 +1,7 @@
 //! Nodes in which messages overtake each other, because a file in their data directory says so.
 //!
 //! Proxies of TCP keep the order of a stream, so the node itself lets go of what has come, and of its answers, in another one
-//! (the feature `reordering` of the binary, node/src/fault/reorder.rs). It counts what was overtaken.
+//! (the feature `reordering` of the binary, node/src/base/fault/reorder.rs). It counts what was overtaken.
 
 use std::io::ErrorKind;
 use std::path::PathBuf;

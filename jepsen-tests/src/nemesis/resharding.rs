@@ -6,15 +6,14 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::OperationStatus;
+use borough_proto::rest::http_api::OperationStatus;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
 use super::field::Field;
-use crate::cluster::HEAL_LIMIT;
-use crate::cluster::reshard;
+use crate::cluster::{HEAL_LIMIT, reshard};
 use crate::http::Http;
 use crate::wait::until;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use borough_launch::proxy::{Links, Rule};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
@@ -11,7 +12,6 @@ use serde_json::{Value, json};
 use super::field::Field;
 use super::recovery::WriteCheck;
 use crate::cluster::Cluster;
-use crate::proxy::{Links, Rule};
 use crate::wait::until;
 
 /// Writes must resume within this time, while the links are still cut.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use borough_launch::proxy::{End, Rule};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -10,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::field::Field;
 use super::processes;
-use crate::proxy::{End, Rule};
 
 /// Nodes and routers are put into them in turn.
 pub const NAMES: [&str; 3] = ["a", "b", "c"];

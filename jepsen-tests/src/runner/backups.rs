@@ -4,17 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::{BackupOptions, Documents, Point, RestoreOptions, Storage, Worker};
-use borough_backup::{connect, read_documents, restore};
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{format_time, headers};
+use borough_backup::{
+    BackupOptions, Documents, Point, RestoreOptions, Storage, Worker, connect, read_documents, restore,
+};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{format_time, headers};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::Plan;
 use crate::checker::backup::{Contents, Document};
-use crate::cluster::{Cluster, Options};
-use crate::cluster::{indexes, replicas};
+use crate::cluster::{Cluster, Options, indexes, replicas};
 use crate::http::Http;
 use crate::record::{Kind, Recorder};
 use crate::workload::backup::{COLLECTION, Write, version};

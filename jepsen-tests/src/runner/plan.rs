@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use borough_launch::proxy::End;
 
 use super::default_artefacts;
 use crate::cluster::binary;
 use crate::fault::preload;
 use crate::nemesis::{EMBEDDED, Means, Nemesis, PAST_ROUTERS, left_out, schedule, zones};
-use crate::proxy::End;
 use crate::workload::{Through, Workload};
 
 /// The variable that names another build of the binary.

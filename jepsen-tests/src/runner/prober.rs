@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::DataProtocol;
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client, data_client};
-use borough_proto::exchange::mux::{Limits, Mux};
-use borough_proto::key::hash_id;
+use borough_net::exchange::DataProtocol;
+use borough_net::exchange::channel::{ChannelSettings, cluster_client, data_client};
+use borough_net::exchange::mux::{Limits, Mux};
+use borough_proto::cluster::key::hash_id;
 use borough_proto::{ClusterMap, wire};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

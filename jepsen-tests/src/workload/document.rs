@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use borough_client::{Client, Collection, Error, Listing, Partition, Session, Sorted};
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{UpdateRequest, headers};
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{UpdateRequest, headers};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 

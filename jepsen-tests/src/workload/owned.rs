@@ -1,6 +1,6 @@
 //! Writes to indexed documents that only one caller changes, so it knows which index entries each write replaces.
 
-use borough_proto::http_api::headers;
+use borough_proto::rest::http_api::headers;
 use rand::RngExt as _;
 use serde_json::{Value, json};
 

@@ -2,7 +2,7 @@
 
 mod timers;
 
-use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatusList, parse_time};
+use borough_proto::rest::http_api::{Delivery, DeliveryList, LeaseStatusList, parse_time};
 use rand::RngExt as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -1,6 +1,6 @@
 //! Transfers between accounts on different shards. Most have an idempotency key, and some of those are sent twice.
 
-use borough_proto::http_api::headers;
+use borough_proto::rest::http_api::headers;
 use rand::RngExt as _;
 use serde_json::{Map, Value, json};
 

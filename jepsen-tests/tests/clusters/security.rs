@@ -18,7 +18,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough::process::Process;
+use borough_launch::process::Process;
 use jepsen_tests::cluster::{Cluster, Member, Options, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;

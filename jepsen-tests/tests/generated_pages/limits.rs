@@ -7,7 +7,7 @@ use serde::Deserialize;
 use super::{one_line, read, table, wording};
 
 /// Holds the constants for which a placeholder names no file.
-const CONTRACT: &str = "proto/src/contract/limits.rs";
+const CONTRACT: &str = "proto/src/limits.rs";
 
 const SIZES: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB"), (1, "byte")];
 /// In milliseconds.

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
 use borough::settings::reference::{Format, render};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
-use borough_proto::metrics::{ALL, Metric, Process};
+use borough_net::metrics::{ALL, Metric, Process};
+use borough_proto::health::conditions::Kind;
 use serde::Deserialize;
 
 use super::{entries, read, table, wording};
 
 /// Each worker's heading, the source file of its metrics, and the prefix that the names in that file lack.
 const WORKERS: [(&str, &str, &str); 2] = [
-    ("Backup worker", "deploy/src/commands/backup/metrics.rs", "borough_backup_"),
-    ("Standby worker", "deploy/src/commands/backup/standby.rs", ""),
+    ("Backup worker", "deploy/cli/src/commands/backup/metrics.rs", "borough_backup_"),
+    ("Standby worker", "deploy/cli/src/commands/backup/standby.rs", ""),
 ];
 
 pub fn metrics() -> Result<String> {
@@ -119,7 +119,7 @@ pub fn conditions() -> Result<String> {
 
 /// Events have no enum. The comment on `ClusterEvent::kind`, which is also the API's description, lists their kinds.
 fn event_kinds() -> Result<Vec<String>> {
-    let source = read("proto/src/contract/rest/http_api/health.rs")?;
+    let source = read("proto/src/rest/http_api/health.rs")?;
     let (_, fields) = source.split_once("pub struct ClusterEvent {").context("no ClusterEvent")?;
     let (comments, _) = fields.split_once("pub kind:").context("ClusterEvent has no kind")?;
     Ok(comments.split('`').skip(1).step_by(2).map(str::to_owned).collect())

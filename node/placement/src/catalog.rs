@@ -5,37 +5,32 @@
 //! The catalog limits a cluster's size, because it is one record that every step of a move rewrites. Ten
 //! times as many shards as `SHARDS_MAX` would need a record for each shard, or several meta groups.
 
-use borough_proto::format::Feature;
-use borough_proto::http_api::valid_collection_name;
-use borough_proto::membership::invitation_of;
-use borough_proto::query::definition::check_expiry;
-use borough_proto::query::rules::{check_format, check_room, validate_rules};
-use borough_proto::{GroupId, ShardId, key, limits, wire};
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::key;
+use borough_proto::cluster::membership::invitation_of;
+use borough_proto::rest::http_api::valid_collection_name;
+use borough_proto::{GroupId, ShardId, limits, wire};
+use borough_query::index::definition::check_expiry;
+use borough_query::language::rules::{check_format, check_room, validate_rules};
 use wire::catalog_command::Change;
 
 mod backups;
 mod batch;
 pub mod changes;
-#[doc(hidden)]
 pub mod engines;
 pub mod format;
 mod in_place;
 pub mod indexes;
 pub mod operations;
-#[doc(hidden)]
 pub mod purges;
 mod references;
-#[doc(hidden)]
 pub mod replicas;
 pub mod reshard;
 pub(crate) mod revival;
 mod security;
-#[doc(hidden)]
 pub mod standby;
 mod subscriptions;
-#[doc(hidden)]
 pub mod time_repairs;
-#[doc(hidden)]
 pub mod unconfirmed;
 
 /// The collection that exists from the start.
@@ -50,7 +45,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     borough_state::tests::recording::note_catalog_entry(catalog, &command);
     if let Some(refusal) = catalog.map.as_mut().and_then(|map| format::raise(map, &command)) {
         if let Some(Change::RaiseFormat(to)) = command.change
-            && let Some(lower) = borough_proto::format::fallback(to)
+            && let Some(lower) = borough_proto::cluster::format::fallback(to)
         {
             apply(catalog, wire::CatalogCommand { change: Some(Change::RaiseFormat(lower)) });
         }
@@ -205,7 +200,7 @@ fn join_node(catalog: &mut wire::Catalog, join: &wire::JoinRequest) -> wire::Cat
             join.cluster_id, map.cluster_id
         ));
     }
-    if borough_proto::format::supported_by(&join.version) < map.format {
+    if borough_proto::cluster::format::supported_by(&join.version) < map.format {
         return refuse(format!(
             "this version is too old for the cluster's data format {}; upgrade the node",
             map.format

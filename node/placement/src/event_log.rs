@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::age::is_future;
-use borough_proto::conditions::{Condition, Kind, Severity, without_ids};
-use borough_proto::http_api::{ClusterEvent, EVENTS_MAX, format_time};
+use borough_proto::health::conditions::{Condition, Kind, Severity, without_ids};
+use borough_proto::rest::http_api::{ClusterEvent, EVENTS_MAX, format_time};
+use borough_proto::text::age::is_future;
 use borough_proto::wire;
 use xxhash_rust::xxh3::Xxh3;
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
-use borough_proto::http_api::Growth;
 use borough_proto::limits::SHARDS_MAX;
+use borough_proto::rest::http_api::Growth;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId, ShardId};
 
@@ -15,9 +15,10 @@ use super::balance::{self, Standing};
 use super::catalog::operations::{is_open, is_unfinished};
 use super::catalog::reshard::is_reshard;
 use super::observe::Observed;
-use super::reshard::queue::{self, Held, Turn};
-use super::{plan, progress, reshard};
+use super::{plan, progress};
 use crate::PlacementConfig;
+use crate::operations::reshard;
+use crate::operations::reshard::queue::{self, Held, Turn};
 
 /// Operations follow each other after `placement.settle`, or twice that if the meta leader changes, plus this.
 const PAUSE_MAX: Duration = Duration::from_secs(5);

@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_proto::cluster::format;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, MoveStep, OperationKind, ReplicaRole};
-use borough_proto::{GroupId, NodeId, ShardId, format};
+use borough_proto::{GroupId, NodeId, ShardId};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -13,7 +13,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use borough_proto::http_api::StartProgress;
+use borough_proto::cluster::membership::Wait;
+use borough_proto::rest::http_api::StartProgress;
 use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
@@ -21,8 +22,6 @@ use super::disks;
 use super::event_log::EventLog;
 use super::plan::Outlook;
 use super::stalls::Stalls;
-use borough_proto::membership::Wait;
-#[doc(hidden)]
 pub use copy_lag::CopyLag;
 use disk_space::DiskSpace;
 use sizes::Sums;
@@ -64,7 +63,6 @@ fn term((_, replica): &(NodeId, &wire::ReplicaReport)) -> u64 {
 }
 
 /// All that a replica stores.
-#[doc(hidden)]
 pub fn size_of_replica(replica: &wire::ReplicaReport) -> u64 {
     replica.bytes.saturating_add(replica.other_bytes)
 }
@@ -107,14 +105,12 @@ pub struct Observed {
     sums: Sums,
     leader_zones: Vec<String>,
     /// Whether all shards' leaders belong on one node now.
-    #[doc(hidden)]
     pub keeps_leaders_together: bool,
     /// Why a move (operation, position) waits.
     waits: BTreeMap<(u64, u32), Wait>,
     /// How far each split or merge is behind the writes.
     copy_lags: BTreeMap<u64, copy_lag::LagHistory>,
     /// How long operations have waited.
-    #[doc(hidden)]
     pub stalls: Stalls,
     /// The nodes that did not answer the latest call to their addresses, and since when.
     unanswered: BTreeMap<NodeId, Instant>,
@@ -125,7 +121,6 @@ pub struct Observed {
     /// The latest report of each node that is opening its data directory. They outlive the term.
     starts: BTreeMap<NodeId, (Instant, StartProgress)>,
     /// It outlives the term too.
-    #[doc(hidden)]
     pub events: EventLog,
 }
 
@@ -172,13 +167,11 @@ impl Observed {
 
     /// Sets the zones in which leaders belong, the best first.
     #[must_use]
-    #[doc(hidden)]
     pub fn with_leader_zones(mut self, zones: Vec<String>) -> Self {
         self.leader_zones = zones;
         self
     }
 
-    #[doc(hidden)]
     pub fn leader_zones(&self) -> &[String] {
         &self.leader_zones
     }
@@ -307,13 +300,11 @@ impl Observed {
     }
 
     /// Records the progress of a node that is opening its data directory, whether or not this node leads.
-    #[doc(hidden)]
     pub fn report_start(&mut self, node: NodeId, progress: StartProgress) {
         self.starts.insert(node, (Instant::now(), progress));
     }
 
     /// The node's progress, if it is opening its data directory and is not down.
-    #[doc(hidden)]
     pub fn starting(&self, node: NodeId) -> Option<&StartProgress> {
         let (at, progress) = self.starts.get(&node)?;
         let is_fresh = self.now.saturating_duration_since(*at) < self.suspect_after.max(START_REPORTS_DUE);
@@ -405,7 +396,6 @@ impl Observed {
         }
     }
 
-    #[doc(hidden)]
     pub fn record_wait(&mut self, operation: u64, position: u32, wait: Wait) {
         self.waits.insert((operation, position), wait);
     }
@@ -431,14 +421,12 @@ impl Observed {
         self.wait(operation, position).map(|wait| wait.reason.as_str())
     }
 
-    #[doc(hidden)]
     pub fn wait(&self, operation: u64, position: u32) -> Option<&Wait> {
         self.waits.get(&(operation, position))
     }
 
     /// Backdates a node's last report so that it counts as down.
     #[cfg(any(test, feature = "testing"))]
-    #[doc(hidden)]
     pub fn lose(&mut self, node: NodeId) {
         let long_ago = self.now.checked_sub(self.down_after).unwrap_or(self.now);
         self.store_report(long_ago, wire::NodeReport { node: node.get(), ..Default::default() });
@@ -482,7 +470,6 @@ impl Observed {
     }
 
     /// Records which of the nodes that are up have not answered a call to their addresses.
-    #[doc(hidden)]
     pub fn note_unanswered(&mut self, nodes: impl Iterator<Item = NodeId>) {
         let since = |node| (node, self.unanswered.get(&node).copied().unwrap_or(self.now));
         self.unanswered = nodes.map(since).collect();
@@ -490,7 +477,6 @@ impl Observed {
 
     /// Whether the node reports, but takes no calls at its address, as behind a firewall. This rolls back the copies
     /// for it, so it takes longer than suspecting a node.
-    #[doc(hidden)]
     pub fn is_unreachable(&self, node: NodeId) -> bool {
         let is_long = |since: &Instant| self.now.saturating_duration_since(*since) / 3 >= self.suspect_after;
         self.unanswered.get(&node).is_some_and(is_long) && self.is_up(node)
@@ -509,7 +495,6 @@ impl Observed {
     }
 
     /// Whether a node has neither reported in this term nor had time to, as when it has just joined.
-    #[doc(hidden)]
     pub fn awaits_report(&self, map: &wire::ClusterMap) -> bool {
         let nodes = map.nodes.iter().filter(|info| info.state() != wire::NodeState::Removed);
         let mut ids = nodes.map(|info| NodeId(info.id));
@@ -518,7 +503,6 @@ impl Observed {
 
     /// The groups that have no quorum without a full disk, for the reply to a report. `None` while a node's first report
     /// is due, because one full disk would then look like the lack of a quorum with room.
-    #[doc(hidden)]
     pub fn full_groups(&mut self, map: &wire::ClusterMap) -> Option<FullGroups> {
         let fresh = self
             .full_groups
@@ -540,14 +524,12 @@ impl Observed {
     }
 
     /// Whether the node reports damage in a replica. It is not lost while it serves as its group's only voter.
-    #[doc(hidden)]
     pub fn is_damaged(&self, node: NodeId, replica: u64) -> bool {
         self.latest(node)
             .is_some_and(|report| report.damaged.iter().any(|damaged| damaged.replica == replica))
     }
 
     /// Whether the replica's node is up, and reports neither its loss nor damage.
-    #[doc(hidden)]
     pub fn is_intact(&self, replica: &wire::ReplicaInfo) -> bool {
         let node = NodeId(replica.node);
         self.is_up(node) && !self.has_lost(node, replica.id) && !self.is_damaged(node, replica.id)
@@ -555,13 +537,11 @@ impl Observed {
 
     /// Whether the replica could serve as its group's leader within seconds. A report that lacks it is from before the
     /// node opened it.
-    #[doc(hidden)]
     pub fn can_take_over(&self, replica: &wire::ReplicaInfo) -> bool {
         self.is_intact(replica) && self.report_on(replica).is_some_and(|report| !report.behind)
     }
 
     /// Whether the replica is an intact copy of its group's data, although it may lag.
-    #[doc(hidden)]
     pub fn has_data(&self, replica: &wire::ReplicaInfo) -> bool {
         self.is_intact(replica)
             && self.report_on(replica).is_some_and(|report| !report.behind || report.applied_index > 0)
@@ -585,7 +565,6 @@ impl Observed {
     }
 
     /// Whether the replica can count towards a quorum now. A damaged one may, as a witness.
-    #[doc(hidden)]
     pub fn votes(&self, replica: &wire::ReplicaInfo) -> bool {
         let node = NodeId(replica.node);
         self.is_up(node)
@@ -603,7 +582,6 @@ impl Observed {
     }
 
     /// The free space below which the node of `report` refuses new data, as far as that is known.
-    #[doc(hidden)]
     pub fn reserve_bytes(&self, report: &wire::NodeReport) -> u64 {
         let uses_sled = report.replicas.iter().any(|replica| replica.engine() == wire::StorageEngine::Sled);
         self.disk_space.free_bytes_min.max(if uses_sled { report.disk_reserve_bytes } else { 0 })
@@ -720,7 +698,6 @@ impl Observed {
     }
 
     /// What `shard` stores besides its documents. A replica that has just opened has not measured all of that.
-    #[doc(hidden)]
     pub fn other_bytes(&self, shard: ShardId) -> u64 {
         self.replicas(shard).map(|(_, replica)| replica.other_bytes).max().unwrap_or(0)
     }

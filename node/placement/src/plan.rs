@@ -19,19 +19,16 @@ mod full_disks;
 mod leader_zones;
 mod lookup;
 mod members;
-mod outlook;
+pub mod outlook;
 mod rounds;
 mod steps;
 mod together;
 
-#[doc(hidden)]
 pub use leader_zones::unfit;
 use lookup::Lookup;
 pub use outlook::{Outlook, listed, total};
-#[doc(hidden)]
 pub use rounds::{Planner, slowdown};
 pub use steps::MOVES_PER_NODE_MAX;
-#[doc(hidden)]
 pub use together::Gathering;
 pub(crate) use together::leader_host;
 
@@ -586,7 +583,6 @@ pub fn silent_members(map: &wire::ClusterMap, observed: &Observed) -> Vec<NodeId
 }
 
 /// Names the first member that reports but cannot be reached.
-#[doc(hidden)]
 pub fn unreachable_member(map: &wire::ClusterMap, observed: &Observed) -> Option<String> {
     let mut members = map.nodes.iter().filter(|info| info.state() == NodeState::Member);
     let info = members.find(|info| observed.is_unreachable(NodeId(info.id)))?;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{MoveStatus, OperationStatus, PlannedNode, PlannedShare, RebalancePlan};
-use borough_proto::membership::Wait;
-use borough_proto::query::writes::hint::explanation_of;
+use borough_proto::cluster::membership::Wait;
+use borough_proto::rest::http_api::{MoveStatus, OperationStatus, PlannedNode, PlannedShare, RebalancePlan};
 use borough_proto::wire::{self, MoveStep, OperationKind, OperationState};
 use borough_proto::{GroupId, NodeId};
+use borough_query::writes::hint::explanation_of;
 
 use super::catalog::operations::{holds_replicas, is_open, is_unfinished};
 use super::observe::{Observed, size_of_replica};
@@ -102,14 +102,14 @@ pub fn status(
         moves: with_moves.then(|| moves.collect()),
     };
     if let (OperationKind::Index, Some(map)) = (operation.kind(), &catalog.map) {
-        super::builds::describe(map, operation, observed, &mut status);
+        crate::operations::builds::describe(map, operation, observed, &mut status);
     } else if let (OperationKind::Time, Some(map)) = (operation.kind(), &catalog.map) {
-        super::time_repair::describe(map, operation, observed, &mut status);
+        crate::operations::time_repair::describe(map, operation, observed, &mut status);
     } else if super::catalog::reshard::is_reshard(operation) {
-        super::reshard::describe(operation, observed, &mut status);
+        crate::operations::reshard::describe(operation, observed, &mut status);
     } else if let Some(map) = &catalog.map {
-        super::conversion::describe(map, operation, observed, &mut status);
-        super::purge::describe(catalog, map, operation, observed, &mut status);
+        crate::operations::conversion::describe(map, operation, observed, &mut status);
+        crate::operations::purge::describe(catalog, map, operation, observed, &mut status);
     }
     status
 }

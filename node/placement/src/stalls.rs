@@ -5,15 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use borough_proto::conditions::{Condition, Kind, without_ids};
-use borough_proto::http_api::OperationStatus;
+use borough_proto::health::conditions::{Condition, Kind, without_ids};
+use borough_proto::rest::http_api::OperationStatus;
 use borough_proto::wire;
 use tokio::time::Instant;
 
-use crate::builds;
 use crate::catalog::purges;
 use crate::observe::Observed;
-use crate::reshard::queue::Held;
+use crate::operations::builds;
+use crate::operations::reshard::queue::Held;
 
 /// A wait is a condition once it has lasted this long.
 pub const WAIT_MAX: Duration = Duration::from_secs(30);

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{CacheStatus, ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
-use borough_proto::run::Run;
+use borough_proto::cluster::run::Run;
+use borough_proto::rest::http_api::{CacheStatus, ClusterStatus, NodeStatus, OperationStatus, ShardStatus};
 use borough_proto::{NodeId, ShardId, wire};
 
 use super::catalog::indexes::is_open_build;
 use super::catalog::operations::is_open;
 use super::observe::{Health, Observed};
-use super::{builds, progress};
+use super::progress;
+use crate::operations::builds;
 
 /// Ended operations in the status document.
 const ENDED_SHOWN: usize = 10;

@@ -6,15 +6,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::metrics::recorder;
-use borough_proto::tls::Certificate;
+use borough_net::metrics::recorder;
+use borough_net::tls::Certificate;
 use borough_proto::{NodeId, wire};
 use tokio::time::{Instant, timeout};
 
 use super::ticker;
-use crate::certificates::{FILE, caller_roles, decode};
-use crate::node::{Membership, Node};
-use crate::{blocking, clock, health};
+use crate::base::{blocking, clock};
+use crate::cluster::certificates::{FILE, caller_roles, decode};
+use crate::node::{Membership, Node, health};
 
 const EVERY: Duration = Duration::from_secs(1);
 const EXCHANGE_MAX: Duration = Duration::from_secs(2);

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::{units, wire};
+use borough_node_storage::fault::crash;
+use borough_proto::text::units;
+use borough_proto::wire;
+use borough_state::{Header, View, changes};
 use futures::StreamExt as _;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::fault::crash;
+use crate::base::{blocking, clock};
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::shard::{Shard, ShardMachine};
-use crate::state::{Header, View, changes};
 use crate::transactions::Leader;
-use crate::{blocking, clock};
 
 const POLL: Duration = Duration::from_millis(200);
 const TRIM_EVERY: Duration = Duration::from_secs(1);

@@ -7,18 +7,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::confirm::SHARDS_AT_ONCE_MAX;
+use borough_net::exchange::confirm::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
 use borough_proto::{ClusterMap, ShardId, wire};
+use borough_state::txn::{state_of, step_unit};
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use crate::control::meta_leader::propose_local;
 use crate::node::Node;
 use crate::shard::sweep::deleted_collections;
-use crate::state::txn::{state_of, step_unit};
 
 const POLL: Duration = Duration::from_millis(200);
 /// The time of one attempt, for a shard or for the catalog.

@@ -6,12 +6,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_placement::plan::slowdown;
 use borough_proto::wire;
 
 use super::ticker;
 use crate::control::events::Recorder;
 use crate::node::Node;
-use crate::placement::plan::slowdown;
 
 const RECORD_EVERY: Duration = Duration::from_millis(500);
 const EXCHANGE_MAX: Duration = Duration::from_secs(2);

@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::shard_count;
+use borough_node_storage::store::Engine as _;
+use borough_proto::cluster::shard_count;
 use borough_proto::wire::DiskLevel;
+use borough_state::SweepLimits;
 
-use super::shrink::Shrinker;
+use super::disk::shrink::Shrinker;
 use super::ticker;
-use crate::config::EngineKind;
-use crate::idempotency::KeyBytesBudget;
+use crate::base::config::EngineKind;
 use crate::node::Node;
 use crate::shard::Shard;
 use crate::shard::sweep::{sweep, unswept};
-use crate::state::SweepLimits;
-use crate::store::Engine as _;
+use crate::transactions::idempotency::KeyBytesBudget;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
@@ -74,7 +74,7 @@ pub async fn watch_failures(node: Arc<Node>) -> Result<(), String> {
             _ = ticks.tick() => {}
             () = node.stop.cancelled() => return Ok(()),
         }
-        crate::clock::monitor();
+        crate::base::clock::monitor();
         if let Some((group, failure)) = node.groups.failure() {
             if node.stop.is_cancelled() {
                 return Ok(());
@@ -86,7 +86,7 @@ pub async fn watch_failures(node: Arc<Node>) -> Result<(), String> {
             continue;
         }
         let groups = Arc::clone(&node.groups);
-        if let Ok(Err(error)) = crate::blocking::run(move || groups.check_engine()).await {
+        if let Ok(Err(error)) = crate::base::blocking::run(move || groups.check_engine()).await {
             return Err(format!("the storage engine has failed: {error}"));
         }
     }
@@ -111,7 +111,7 @@ pub async fn reclaim(node: Arc<Node>) {
                     tracing::warn!(%error, "failed to rewrite a replica's files; retrying later");
                 }
             };
-            let _ = crate::blocking::run(upkeep).await;
+            let _ = crate::base::blocking::run(upkeep).await;
             shrinker.run_if_due(&node).await;
         }
     };
@@ -156,7 +156,9 @@ pub(super) fn stored_bytes(shard: &Shard) -> u64 {
 /// The disk's reserve while the node uses sled, as it does throughout a conversion in either direction.
 pub(super) fn reserve_on_sled(node: &Node) -> u64 {
     let largest = node.shards.load().values().map(stored_bytes).max().unwrap_or(0);
-    node.disk.reserve.with_room_for(largest, crate::disk::volume_bytes(node.disk.dir.path()).unwrap_or(0))
+    node.disk
+        .reserve
+        .with_room_for(largest, borough_node_storage::disk::volume_bytes(node.disk.dir.path()).unwrap_or(0))
 }
 
 pub(crate) fn check_disk(node: &Node) {
@@ -165,7 +167,7 @@ pub(crate) fn check_disk(node: &Node) {
     if lacks_files {
         node.disk.full.store(true, Ordering::Relaxed);
     }
-    let Ok(free) = crate::disk::free_bytes(node.disk.dir.path()) else { return };
+    let Ok(free) = borough_node_storage::disk::free_bytes(node.disk.dir.path()) else { return };
     node.disk.free_bytes.store(free, Ordering::Relaxed);
     let reserve = &node.disk.reserve;
     // Once writes have resumed, the copy that the room was kept for must not stop them again.
@@ -201,10 +203,11 @@ fn blame_copies(node: &Node, lacking_bytes: u64) {
 
 #[cfg(test)]
 mod tests {
+    use borough_node_storage::store::MemoryEngine;
+    use borough_state::tests::put;
+
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::put;
-    use crate::store::MemoryEngine;
 
     #[tokio::test(start_paused = true)]
     async fn a_full_disk_is_blamed_on_a_new_replica_only_if_its_copy_takes_the_space() {

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::pause::Pause;
+use borough_node_storage::store::snapshot::Instance;
 use borough_proto::wire::{self, Fault};
+use borough_state::index::{HiddenSearch, Index, with_released_claims};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::base::pace::StepSize;
 use crate::node::{Admission, Node};
-use crate::pace::StepSize;
-use crate::pause::Pause;
-use crate::state::index::{HiddenSearch, Index, with_released_claims};
-use crate::store::snapshot::Instance;
 use crate::transactions::{Host, Leader, backfill, background_deadline, claims, scan};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -285,13 +285,13 @@ mod idle_tests;
 #[cfg(test)]
 mod tests {
     use borough_proto::wire::index_task::Task;
+    use borough_state::tests::put;
 
     use super::*;
-    use crate::pace::IDLE_MIN;
-    use crate::pace::tests::make_writes_suffer;
+    use crate::base::pace::IDLE_MIN;
+    use crate::base::pace::tests::make_writes_suffer;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
-    use crate::state::tests::put;
 
     /// The steps and the simulated time that a backfill takes.
     async fn backfill(documents: usize, suffering: bool) -> (usize, Duration) {

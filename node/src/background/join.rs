@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::cause::Cause;
+use borough_net::exchange::cause::Cause;
+use borough_node_storage::identity::Identity;
 use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 
+use crate::cluster::fencing::survey::Survey;
+use crate::cluster::fencing::{self, probe, seeds};
 use crate::control::meta_leader;
-use crate::fencing::survey::Survey;
-use crate::fencing::{self, probe, seeds};
-use crate::identity::Identity;
 use crate::node::{Advertised, Node};
 
 const RETRY: Duration = Duration::from_millis(100);

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::{Headers, check_sender};
+use borough_net::exchange::fence::{Headers, check_sender};
+use borough_node_storage::identity::DataDirError;
 use borough_proto::{ClusterMap, NodeId, wire};
 use rand::seq::SliceRandom;
 use tokio::time::Instant;
 
-use crate::identity::DataDirError;
-use crate::map;
+use crate::cluster::map;
 use crate::node::{Disk, Node};
 
 const RETRY: Duration = Duration::from_millis(200);
@@ -141,7 +141,7 @@ async fn follow(node: &Arc<Node>, address: &str) {
     let request = wire::WatchRequest {
         epoch: node.map.get().epoch(),
         cluster_id: identity.cluster_id.clone(),
-        format: borough_proto::format::CURRENT,
+        format: borough_proto::cluster::format::CURRENT,
     };
     let request =
         node.membership.addresses.signed(Headers::to_cluster(&identity.cluster_id)).request(request);
@@ -171,12 +171,12 @@ async fn follow(node: &Arc<Node>, address: &str) {
 
 #[cfg(test)]
 mod tests {
+    use borough_node_storage::identity::Identity;
     use borough_proto::{GroupId, ReplicaId};
     use tokio::time::{sleep, timeout};
 
     use super::*;
     use crate::background::report;
-    use crate::identity::Identity;
     use crate::shard::tests::Alone;
 
     #[tokio::test(start_paused = true)]

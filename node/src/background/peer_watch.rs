@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::run::Run;
+use borough_proto::cluster::run::Run;
 use borough_proto::{ClusterMap, NodeId, wire};
 use tokio::time::Instant;
 
-use crate::fencing::survey::Survey;
-use crate::fencing::{self, Refusal, probe};
+use crate::cluster::fencing::survey::Survey;
+use crate::cluster::fencing::{self, Refusal, probe};
 use crate::node::{Membership, Node};
 
 /// Between rounds until the node is admitted.

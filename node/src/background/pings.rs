@@ -7,7 +7,7 @@ use borough_proto::NodeId;
 use tokio::time::{Instant, timeout};
 
 use super::ticker;
-use crate::fencing::probe::peers_of;
+use crate::cluster::fencing::probe::peers_of;
 use crate::node::Node;
 
 const PING_EVERY: Duration = Duration::from_millis(500);

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use borough_proto::ShardId;
 use borough_proto::wire::Txn;
+use borough_state::txn::Prepared;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::ticker;
 use crate::node::Node;
-use crate::state::txn::Prepared;
 use crate::transactions::{Host, Leader, recovery};
 
 /// A prepare is suspected at the second tick that sees it, or later if commits are slow.

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::diagnostics::{NodeDiagnostics, RoundTrip};
-use borough_proto::exchange::leader::{Failure, call_leader, candidates};
-use borough_proto::units::millis;
+use borough_net::exchange::leader::{Failure, call_leader, candidates};
+use borough_proto::health::diagnostics::{NodeDiagnostics, RoundTrip};
+use borough_proto::text::units::millis;
 use borough_proto::{ClusterMap, NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
 use super::housekeeping::check_disk;
 use super::strain::Meter;
 use super::ticker;
+use crate::base::clock;
 use crate::control::reports::take_report;
-use crate::node::{Membership, Node};
+use crate::node::{Membership, Node, quotas, readiness};
 use crate::raft::Group;
 use crate::shard::ShardMachine;
-use crate::{clock, quotas, readiness, state};
 
 const REPORT_EVERY: Duration = Duration::from_millis(500);
 const ZONES_REPORTED_MAX: usize = 16;
@@ -254,7 +254,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
 }
 
 fn has_invalid_certificate(membership: &Membership) -> bool {
-    let (exposure, now_ms) = (borough_proto::metrics::recorder::exposure(), clock::now_ms());
+    let (exposure, now_ms) = (borough_net::metrics::recorder::exposure(), clock::now_ms());
     exposure.certificates.iter().any(|certificate| certificate.expires_ms <= now_ms)
         || membership.tls.as_ref().is_some_and(|tls| tls.is_revoked(&tls.current().key()))
 }
@@ -263,21 +263,21 @@ fn has_invalid_certificate(membership: &Membership) -> bool {
 pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let mut report = NodeDiagnostics::default();
     report.id = node.node_id().get();
-    report.build = borough_proto::metrics::recorder::build();
+    report.build = borough_net::metrics::recorder::build();
     report.engine = node.engine_kind().name().to_owned();
     report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
     report.disk_full = node.disk.full.load(Ordering::Relaxed);
     report.disk_full_in_seconds = node.disk.trend.lock().seconds_until(node.disk.reserve.bytes());
     report.reclaim_blocked =
         report.disk_full && node.disk.reserve.is_stuck(node.disk.free_bytes.load(Ordering::Relaxed));
-    report.idempotency = Some(crate::idempotency::report(node));
+    report.idempotency = Some(crate::transactions::idempotency::report(node));
     report.lost_files = node.disk.dir.keeper().report();
     report.open_files.clone_from(&node.reports.open_files.lock());
     report.scrub_overdue_seconds = *node.reports.scrub_overdue_seconds.lock();
     let offset = clock::offset_seconds().round() as i64;
     report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
     report.round_trips = slowest_links(node);
-    let tls = borough_proto::metrics::recorder::exposure();
+    let tls = borough_net::metrics::recorder::exposure();
     // The meta leader needs it only for the certificates' dates.
     if !tls.certificates.is_empty() {
         report.tls = tls;
@@ -323,7 +323,7 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
     running.truncate(BUILDS_REPORTED_MAX);
     let shown = held.into_iter().chain(running);
     let mut all: Vec<_> =
-        shown.filter_map(|index| state::index::progress(&storage.space, index, shard).ok()).collect();
+        shown.filter_map(|index| borough_state::index::progress(&storage.space, index, shard).ok()).collect();
     all.extend(
         machine
             .hidden_keys

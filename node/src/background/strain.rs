@@ -12,7 +12,7 @@ use std::time::Duration;
 use borough_proto::{ShardId, wire};
 use tokio::time::Instant;
 
-use crate::clock;
+use crate::base::clock;
 use crate::node::Node;
 
 /// Rates follow about this many seconds, so that a brief stall does not end a long saturation.

@@ -10,10 +10,10 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::ticker;
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::node::Node;
 use crate::raft::proposal;
-use crate::subscriptions::Subscription;
+use crate::transactions::subscriptions::Subscription;
 use crate::transactions::{Host, Leader};
 
 const POLL: Duration = Duration::from_millis(200);
@@ -65,7 +65,7 @@ async fn maintain(node: &Arc<Node>, leader: Leader) -> Leader {
 
 /// After a leader whose clock was ahead, the shard's time would stand still, and no lease would end for that long.
 async fn keep_time_running(leader: &Leader) {
-    let crate::state::Header { time_ms, repair, .. } = leader.machine().header();
+    let borough_state::Header { time_ms, repair, .. } = leader.machine().header();
     let has_leases = || leader.machine().queues.borrow().all().any(|queue| queue.delivered > 0);
     if time_ms > now_ms().saturating_add(AHEAD_MS_MAX) && has_leases() {
         let tick = wire::Command {

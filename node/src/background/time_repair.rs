@@ -3,18 +3,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_placement::catalog::time_repairs::current;
+use borough_placement::operations::time_repair::left;
 use borough_proto::ShardId;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, OperationState, catalog_command::Change, step::Kind};
+use borough_proto::wire::{self, OperationState};
+use borough_state::txn::{state_of, step_unit};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::control::meta_leader::propose_local;
 use crate::node::Node;
-use crate::placement::catalog::time_repairs::current;
-use crate::placement::time_repair::left;
-use crate::state::txn::{state_of, step_unit};
 
 const POLL: Duration = Duration::from_millis(500);
 /// Leaves a shard time for its callers between two steps.

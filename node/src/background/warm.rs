@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_node_storage::store::snapshot::Instance;
 use borough_proto::ShardId;
 use tokio::time::Instant;
 
 use super::ticker;
-use crate::cache::CacheRoom;
+use crate::base::cache::CacheRoom;
 use crate::node::Node;
 use crate::shard::{Pass, Shard};
-use crate::store::snapshot::Instance;
 
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 
@@ -72,8 +72,10 @@ async fn step(node: &Node, passes: &mut Passes) -> bool {
     // Most reads go to leaders, so theirs get the room first.
     let next = due.min_by_key(|(_, id, _, shard)| (!shard.group.is_leader(), *id));
     let Some((space, id, pass, shard)) = next else { return false };
-    let (started, now_ms) = (Instant::now(), crate::clock::now_ms());
-    let Ok(stepped) = crate::blocking::run(move || shard.warm(pass, now_ms)).await else { return false };
+    let (started, now_ms) = (Instant::now(), crate::base::clock::now_ms());
+    let Ok(stepped) = crate::base::blocking::run(move || shard.warm(pass, now_ms)).await else {
+        return false;
+    };
     // The space itself reports damage, and other errors are normal while a replica is removed.
     let stepped = stepped.inspect_err(|error| tracing::debug!(shard = id.get(), %error, "stopped warming"));
     let rest = stepped.ok().flatten();

@@ -5,13 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::membership::invitation_of;
-use borough_proto::run::{Lineage, Run};
-use borough_proto::{NodeId, format, wire};
+use borough_placement::catalog::unconfirmed::too_early;
+use borough_proto::cluster::format;
+use borough_proto::cluster::membership::invitation_of;
+use borough_proto::cluster::run::{Lineage, Run};
+use borough_proto::{NodeId, wire};
 
-use crate::fencing::{self, Refusal, probe};
+use crate::cluster::fencing::{self, Refusal, probe};
 use crate::node::{Control, Node};
-use crate::placement::catalog::unconfirmed::too_early;
 use crate::raft::{Group, Reply, proposal};
 
 /// Every live node has reported to a new meta leader after this long.

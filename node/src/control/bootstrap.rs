@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_node_storage::identity::Identity;
+use borough_node_storage::store::Engine as _;
 use borough_proto::{GroupId, NodeId, ReplicaId, limits, wire};
 use tokio::time::Instant;
 use tonic::Status;
 use wire::catalog_command::Change;
 
 use super::meta_leader;
-use crate::identity::Identity;
 use crate::node::Node;
-use crate::store::Engine as _;
 
 /// How long to wait for the seeds, and then for the first election.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -96,7 +96,8 @@ async fn ask_seed(node: &Node, seed: &str, own: &str) -> Option<wire::InitReply>
 fn guarded(request: &wire::InitRequest) -> Result<wire::Security, Status> {
     let token =
         request.admin_token.clone().ok_or_else(|| Status::invalid_argument("an admin token is missing"))?;
-    borough_proto::token::check(&token).map_err(|error| Status::invalid_argument(error.to_string()))?;
+    borough_proto::cluster::token::check(&token)
+        .map_err(|error| Status::invalid_argument(error.to_string()))?;
     Ok(wire::Security { tokens_required: true, guarded: true, tokens: vec![token], revoked: Vec::new() })
 }
 
@@ -164,7 +165,7 @@ pub async fn init(node: &Arc<Node>, request: &wire::InitRequest) -> Result<Strin
             replicas: request.replicas,
             node: Some(wire::JoinRequest { runs: String::new(), ..node.join_request(advertised) }),
             meta_replica: FIRST_META_REPLICA.get(),
-            format: borough_proto::format::CURRENT,
+            format: borough_proto::cluster::format::CURRENT,
             auto_split: request.auto_split,
             start_small: request.start_small,
             engine: engine.into(),

@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::FencedChannel;
+use borough_net::exchange::fence::FencedChannel;
 use borough_proto::wire::traffic_client::TrafficClient;
 use borough_proto::{NodeId, wire};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::clock::vote::{Answer, Poll};
-use crate::clock::{self, boot};
+use crate::base::clock::vote::{Answer, Poll};
+use crate::base::clock::{self, boot};
 use crate::node::Node;
 
 const POLL_EVERY: Duration = Duration::from_secs(2);

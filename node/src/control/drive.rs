@@ -6,7 +6,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::format::Feature;
+use borough_node_storage::fault::crash;
+use borough_placement::catalog::indexes::is_open_build;
+use borough_placement::operations::{builds, conversion, purge};
+use borough_placement::plan::{self, Act, Planner, Step};
+use borough_proto::cluster::format::Feature;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -14,12 +18,8 @@ use wire::catalog_command::Change;
 
 use super::meta_leader::propose_local;
 use super::reconfigure::{reconfigure, wait_of};
-use crate::clock::now_ms;
-use crate::fault::crash;
+use crate::base::clock::now_ms;
 use crate::node::Node;
-use crate::placement::catalog::indexes::is_open_build;
-use crate::placement::plan::{self, Act, Planner, Step};
-use crate::placement::{builds, conversion, purge};
 use crate::raft::Wait;
 
 const TICK: Duration = Duration::from_millis(200);

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::conditions::{Kind, LOST_QUORUM_REMEDY, Severity, without_ids};
-use borough_proto::http_api::{ClusterEvent, OperationStatus};
-use borough_proto::run::Run;
+use borough_placement::event_log::event;
+use borough_placement::operations::builds;
+use borough_proto::cluster::run::Run;
+use borough_proto::health::conditions::{Kind, LOST_QUORUM_REMEDY, Severity, without_ids};
+use borough_proto::rest::http_api::{ClusterEvent, OperationStatus};
 use borough_proto::wire;
 
 use super::conditions::tokens::TokenLog;
 use super::conditions::{self, Definitions};
-use crate::clock::now_ms;
-use crate::health;
-use crate::node::{Control, Membership, Node};
-use crate::placement::builds;
-use crate::placement::event_log::event;
+use crate::base::clock::now_ms;
+use crate::node::{Control, Membership, Node, health};
 
 /// Remembers what a member of the meta group saw last, so that it can continue as the leader.
 #[derive(Default)]

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::FencedChannel;
-use borough_proto::exchange::leader::{Failure, call_leader, candidates};
-use borough_proto::format::{Feature, OLDEST};
+use borough_net::exchange::fence::FencedChannel;
+use borough_net::exchange::leader::{Failure, call_leader, candidates};
+use borough_placement::catalog::{format, unconfirmed};
+use borough_placement::observe::Observed;
+use borough_proto::cluster::format::{Feature, OLDEST};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::{NodeId, wire};
@@ -14,8 +16,6 @@ use tokio::time::Instant;
 use super::admission;
 use super::operate::hear_all;
 use crate::node::Node;
-use crate::placement::catalog::{format, unconfirmed};
-use crate::placement::observe::Observed;
 use crate::raft::{Group, ProposeError, Reply, stamped_proposal};
 
 /// One member's time to answer.
@@ -125,7 +125,7 @@ pub(crate) fn definitions(node: &Node, mut batch: wire::CatalogBatch) -> Result<
     }
     for command in &mut batch.commands {
         match &mut command.change {
-            Some(Change::Index(change)) => change.stamp_ms = crate::clock::now_ms(),
+            Some(Change::Index(change)) => change.stamp_ms = crate::base::clock::now_ms(),
             Some(Change::PutCollection(_) | Change::SetChanges(_)) => {}
             _ => return Err("the batch has a command that changes no definition"),
         }
@@ -171,7 +171,7 @@ pub async fn propose_local(node: &Arc<Node>, command: &wire::CatalogCommand) -> 
     {
         return wire::ProposeReply { reply: Some(refusal), ..Default::default() };
     }
-    match meta.propose(stamped_proposal(command, crate::clock::now_ms())).await {
+    match meta.propose(stamped_proposal(command, crate::base::clock::now_ms())).await {
         Ok((_, Reply::Catalog(reply))) => wire::ProposeReply { reply: Some(reply), ..Default::default() },
         Ok((_, Reply::None | Reply::Shard(_) | Reply::Undecodable)) | Err(ProposeError::Unknown(_)) => {
             elsewhere(None)

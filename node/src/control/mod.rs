@@ -12,5 +12,4 @@ pub(crate) mod reach;
 pub(crate) mod reconfigure;
 pub(crate) mod reports;
 
-#[doc(hidden)]
 pub use conditions::document as status_document;

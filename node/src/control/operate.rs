@@ -3,8 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::fault::crash;
+use borough_placement::catalog::operations::{absence, holds_replicas};
+use borough_placement::observe::Observed;
+use borough_placement::operations::{conversion, time_repair};
+use borough_placement::progress::{rebalance_plan, status};
+use borough_placement::{catalog, plan};
 use borough_proto::NodeId;
-use borough_proto::http_api::OperationList;
+use borough_proto::cluster::membership::invitation_of;
+use borough_proto::rest::http_api::OperationList;
 use borough_proto::wire::{self, OperationKind};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -14,15 +21,8 @@ use wire::operate_request::Call;
 
 use super::admission::REPORTS_DUE;
 use super::meta_leader::{self, propose_local};
-use crate::clock::now_ms;
-use crate::fault::crash;
+use crate::base::clock::now_ms;
 use crate::node::{Control, Node};
-use crate::placement::catalog;
-use crate::placement::catalog::operations::{absence, holds_replicas};
-use crate::placement::observe::Observed;
-use crate::placement::progress::{rebalance_plan, status};
-use crate::placement::{conversion, plan, time_repair};
-use borough_proto::membership::invitation_of;
 
 /// Between two looks at who has reported.
 const HEAR_EVERY: Duration = Duration::from_millis(20);
@@ -249,7 +249,7 @@ fn set_replicas(
         return Err(format!(
             "{replicas} replicas need {replicas} nodes that are up, but the cluster has {}. Not up: {}",
             up.len(),
-            crate::placement::balance::list(&silent)
+            borough_placement::balance::list(&silent)
         ));
     }
     tracing::info!(from = map.replication_factor, to = replicas, "replica count requested");
@@ -298,17 +298,17 @@ fn drain(
 
 #[cfg(test)]
 mod tests {
+    use borough_node_storage::store::snapshot::VersionedSpace;
+    use borough_node_storage::store::{Engine as _, MemoryEngine, SpaceId};
+    use borough_placement::observe::Health;
     use borough_proto::ReplicaId;
     use bytes::Bytes;
     use prost::Message as _;
     use tokio::time::timeout;
 
     use super::*;
-    use crate::placement::observe::Health;
     use crate::raft::Machine as _;
     use crate::shard::tests::Alone;
-    use crate::store::snapshot::VersionedSpace;
-    use crate::store::{Engine as _, MemoryEngine, SpaceId};
 
     const SECOND: Duration = Duration::from_secs(1);
 

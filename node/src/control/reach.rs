@@ -6,7 +6,7 @@ use std::time::Duration;
 use borough_proto::{NodeId, wire};
 use futures::future::join_all;
 
-use crate::fencing::probe;
+use crate::cluster::fencing::probe;
 use crate::node::Node;
 
 const CALL_EVERY: Duration = Duration::from_secs(2);

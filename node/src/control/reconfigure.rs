@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
 
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Group, Wait, proposal};
 
@@ -127,12 +127,12 @@ async fn has_quorum(group: &Group, voters: &BTreeMap<ReplicaId, NodeId>) -> bool
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
-    use borough_proto::membership::CAUGHT_UP_LAG_MAX;
+    use borough_proto::cluster::membership::CAUGHT_UP_LAG_MAX;
+    use borough_state::tests::put;
     use wire::ReplicaRole::{Learner, Leaving, Voter};
 
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::put;
 
     fn replica(id: u64, role: wire::ReplicaRole) -> wire::ReplicaInfo {
         wire::ReplicaInfo { id, node: id, role: role.into() }

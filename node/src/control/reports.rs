@@ -1,14 +1,14 @@
 //! Receives the nodes' reports on the meta leader and serves the cluster status from them.
 
+use borough_placement::growth;
 use borough_proto::{NodeId, wire};
 use tonic::Status;
 
 use super::admission::REPORTS_DUE;
 use super::operate::hear_all;
 use super::{conditions, meta_leader};
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::node::Node;
-use crate::placement::growth;
 
 /// Takes a node's report if this node leads the meta group.
 pub fn take_report(node: &Node, report: wire::NodeReport) -> wire::ReportReply {

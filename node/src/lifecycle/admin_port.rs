@@ -5,15 +5,15 @@ use std::sync::{Arc, OnceLock};
 
 use axum::Router;
 use axum::extract::Request;
-use borough_proto::listen::pages;
+use borough_net::listen::pages;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
 use super::RunError;
-use crate::config::Config;
+use crate::base::config::Config;
+use crate::base::opening::Progress;
 use crate::node::Node;
-use crate::opening::Progress;
 use crate::rpc::admin;
 
 /// The server stops when this is dropped or, after [`Self::hand_to`], with the node.

@@ -6,19 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::http_api::StartProgress;
-use borough_proto::listen::LogThrottle;
-use borough_proto::wire::{self, starts_client::StartsClient};
+use borough_net::exchange::channel::ChannelSettings;
+use borough_net::listen::LogThrottle;
+use borough_node_storage::identity::DataDir;
+use borough_proto::rest::http_api::StartProgress;
+use borough_proto::wire;
+use borough_proto::wire::starts_client::StartsClient;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 use tonic::transport::Channel;
 
 use super::open::Checked;
-use crate::config::Config;
-use crate::fencing::probe;
-use crate::identity::DataDir;
-use crate::opening::{Io, Progress};
+use crate::base::config::Config;
+use crate::base::opening::{Io, Progress};
+use crate::cluster::fencing::probe;
 
 /// A quicker start is not announced at all.
 const REPORT_EVERY: Duration = Duration::from_millis(500);

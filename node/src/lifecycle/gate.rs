@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::Request;
-use borough_proto::format::{self, CURRENT, OLDEST};
-use borough_proto::run::{Lineage, Run};
+use borough_node_storage::fault::crash;
+use borough_proto::cluster::format::{self, CURRENT, OLDEST};
+use borough_proto::cluster::run::{Lineage, Run};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::{ClusterMap, NodeId, wire};
 use futures::FutureExt as _;
@@ -20,10 +21,9 @@ use tonic::service::Routes;
 use tower::ServiceExt as _;
 
 use super::http2::Services;
+use crate::cluster::fencing::probe::Answers;
+use crate::cluster::map::MapCell;
 use crate::control::meta_leader;
-use crate::fault::crash;
-use crate::fencing::probe::Answers;
-use crate::map::MapCell;
 use crate::node::Node;
 
 const TICK: Duration = Duration::from_millis(200);

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::http::{Request, Response};
-use borough_proto::exchange::turn::Executor;
+use borough_net::exchange::turn::Executor;
 use futures::{Stream, StreamExt as _};
 use hyper::body::Incoming;
 use hyper::server::conn::http2::Builder;

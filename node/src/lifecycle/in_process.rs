@@ -10,16 +10,17 @@ use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
-use borough_proto::exchange::DataProtocol;
-use borough_proto::exchange::channel::ByteStream;
-use borough_proto::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
-use borough_proto::exchange::memory::{Amount, MemoryBudget};
-use borough_proto::exchange::mux::{CallError, Requests};
-use borough_proto::http_api::EmbeddedRouter;
-use borough_proto::run::Run;
-use borough_proto::tls::{Certificate, Role, Stream};
-use borough_proto::token::{self, Digest};
-use borough_proto::{ClusterMap, NodeId, format, wire};
+use borough_net::exchange::DataProtocol;
+use borough_net::exchange::channel::ByteStream;
+use borough_net::exchange::local::{LocalNode, OWN_ADDRESS, Replies, only_reads};
+use borough_net::exchange::mux::{CallError, Requests};
+use borough_net::load::memory::{Amount, MemoryBudget};
+use borough_net::tls::{Certificate, Role, Stream};
+use borough_proto::cluster::format;
+use borough_proto::cluster::run::Run;
+use borough_proto::cluster::token::{self, Digest};
+use borough_proto::rest::http_api::EmbeddedRouter;
+use borough_proto::{ClusterMap, NodeId, wire};
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use tokio::io::DuplexStream;
@@ -30,11 +31,11 @@ use tonic::Status;
 
 use super::server::{for_trusted, grpc};
 use crate::background::certificates;
-use crate::certificates::Renewable;
-use crate::config::Config;
+use crate::base::config::Config;
+use crate::base::opening::Progress;
+use crate::cluster::certificates::Renewable;
 use crate::control::{bootstrap, meta_leader};
 use crate::node::Node;
-use crate::opening::Progress;
 use crate::raft::ROUTER_RUNTIME;
 use crate::rpc::admin;
 use crate::rpc::authorize::{Peer, Trust};
@@ -98,7 +99,6 @@ impl InProcess {
     }
 
     /// The bytes in the node's document cache, once it is open.
-    #[doc(hidden)]
     pub fn cache_bytes(&self) -> Option<u64> {
         self.open.get().map(|open| open.node.cache.bytes())
     }
@@ -129,7 +129,7 @@ impl InProcess {
     /// Tells the cluster of a certificate of an admin, a backup job or a CA that this machine has in its files.
     pub fn keep_certificate(&self, certificate: Certificate) {
         if let Some(Open { node, .. }) = self.running() {
-            node.membership.certificates.lock().note_kept(certificate, crate::clock::now_ms());
+            node.membership.certificates.lock().note_kept(certificate, crate::base::clock::now_ms());
         }
     }
 

@@ -3,31 +3,31 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::channel::{ChannelSettings, Connect};
-use borough_proto::exchange::memory::MemoryBudget;
-use borough_proto::run::{Lineage, Run};
-use borough_proto::tls::{ClusterTls, Credentials, Role};
+use borough_net::exchange::channel::{ChannelSettings, Connect};
+use borough_net::load::memory::MemoryBudget;
+use borough_net::tls::{ClusterTls, Credentials, Role};
+use borough_node_storage::fault::crash;
+use borough_node_storage::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
+use borough_node_storage::migrate;
+use borough_node_storage::store::{self, BufferedEngine, Engine, move_aside, open_sized_engine};
+use borough_node_storage::wal::{Options, Wal, WalError};
+use borough_proto::cluster::run::{Lineage, Run};
 use borough_proto::{ClusterMap, ReplicaId, wire};
-use borough_storage::migrate;
 use futures::{StreamExt as _, stream};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{RunError, preflight};
-use crate::cache::Cache;
-use crate::config::{Config, EngineKind, memory};
-use crate::environment::Environment;
-use crate::fault::crash;
-use crate::fencing::survey::Survey;
-use crate::fencing::{self, Refusal, runs, seeds};
-use crate::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
-use crate::map::{self, MapCell};
+use crate::base::cache::Cache;
+use crate::base::config::{Config, EngineKind, memory};
+use crate::base::environment::Environment;
+use crate::base::opening::Progress;
+use crate::base::registry::{Registry, Standing};
+use crate::cluster::fencing::survey::Survey;
+use crate::cluster::fencing::{self, Refusal, runs, seeds};
+use crate::cluster::map::{self, MapCell};
 use crate::node::{Admission, Control, Disk, Membership, Node, damage, given_up};
-use crate::opening::Progress;
 use crate::raft::{Groups, Peers};
-use crate::registry::{Registry, Standing};
-use crate::store::{self, BufferedEngine, Engine, move_aside, open_sized_engine};
-use crate::wal::{Options, Wal, WalError};
 
 /// Sizes the page cache of the catalog, and of replicas that the stored map does not list.
 const SPACES_EXPECTED: usize = 33;
@@ -237,7 +237,7 @@ fn move_part_aside(
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, RunError> {
-    crate::blocking::run(work).await.map_err(|error| RunError::Failed(error.to_string()))
+    crate::base::blocking::run(work).await.map_err(|error| RunError::Failed(error.to_string()))
 }
 
 /// Recovers the log and records the replicas that are damaged in it.
@@ -327,7 +327,7 @@ async fn recover_engine(
     let failed = |error| dir.error(format!("engine: {error}"));
     let engine = opened.map_err(failed)?;
     if let Some(engines) = Arc::clone(&engine).convertible() {
-        engines.purge_only_for(crate::state::holds_user_data);
+        engines.purge_only_for(borough_state::holds_user_data);
     }
     if is_converted && !store::is_converted(&path) {
         // The directory that was moved aside had the mark.

@@ -2,18 +2,18 @@
 
 use std::sync::Arc;
 
+use borough_net::exchange::channel::ChannelSettings;
+use borough_node_storage::identity::{DataDir, Identity};
 use borough_proto::ClusterMap;
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::run::Lineage;
+use borough_proto::cluster::run::Lineage;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{RunError, gate};
-use crate::config::Config;
-use crate::fencing::survey::Survey;
-use crate::fencing::{self, Refusal, probe, seeds};
-use crate::identity::{DataDir, Identity};
-use crate::map::MapCell;
+use crate::base::config::Config;
+use crate::cluster::fencing::survey::Survey;
+use crate::cluster::fencing::{self, Refusal, probe, seeds};
+use crate::cluster::map::MapCell;
 use crate::raft::Peers;
 
 /// Probes the recorded addresses and the seeds once. Silence is no objection: the others may start later.

@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::ClusterMap;
-use borough_proto::exchange::channel::ByteStream;
-use borough_proto::listen::lobby::{Bound, Lobby, Metered, Seat};
-use borough_proto::listen::{Listener, LogThrottle};
-use borough_proto::tls::{
+use borough_net::exchange::channel::ByteStream;
+use borough_net::listen::lobby::{Bound, Lobby, Metered, Seat};
+use borough_net::listen::{Listener, LogThrottle};
+use borough_net::tls::{
     Certificate, Credentials, HANDSHAKE_BYTE, HANDSHAKE_MAX, Mode, Stream, TLS_REQUIRED, key_digest,
 };
+use borough_proto::ClusterMap;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::sync::mpsc::Sender;
@@ -19,8 +19,8 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
 use super::RunError;
-use crate::certificates::Register;
-use crate::config::Config;
+use crate::base::config::Config;
+use crate::cluster::certificates::Register;
 use crate::node::Node;
 use crate::rpc::authorize::{Peer, Trust};
 
@@ -52,7 +52,7 @@ pub(super) fn check_exposure(config: &Config, map: &ClusterMap) -> Result<(), Ru
 /// Reports exposure, reloads certificates and follows revocations. Returns only when the node must stop.
 pub(super) async fn watch(node: &Arc<Node>) -> RunError {
     let exposed = node.config.is_exposed();
-    borough_proto::metrics::recorder::note_exposure(exposed);
+    borough_net::metrics::recorder::note_exposure(exposed);
     if exposed {
         tracing::warn!(
             listen = %node.config.listen,
@@ -162,7 +162,7 @@ impl Acceptor {
             return Some(self.refuse(tls, addr, Trust::Revoked, reason));
         }
         seat.admit();
-        let now_ms = crate::clock::now_ms();
+        let now_ms = crate::base::clock::now_ms();
         let in_use = self.register.lock().note_caller(&certificate, addr.ip(), now_ms);
         let distrusted = self.credentials.distrusts(&loaded, key);
         let trust = Trust::Certified { roles: certificate.roles(), subject: certificate.subject };

@@ -5,9 +5,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_net::listen::Listener;
+use borough_net::tls::Credentials;
+use borough_node_storage::identity::Runtime;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
-use borough_proto::listen::Listener;
-use borough_proto::tls::Credentials;
 use borough_proto::wire::access_server::AccessServer;
 use borough_proto::wire::backup_server::BackupServer;
 use borough_proto::wire::certificates_server::CertificatesServer;
@@ -36,9 +37,8 @@ use super::admin_port::AdminPort;
 use super::http2::{self, Server, Services};
 use super::open::open_stored;
 use super::security::{self, Accepted, REFUSED_CALLS_MAX, Servers};
-use crate::identity::Runtime;
+use crate::base::opening::Progress;
 use crate::node::{Advertised, Node};
-use crate::opening::Progress;
 use crate::rpc::access::AccessService;
 use crate::rpc::authorize::Authorize;
 use crate::rpc::backup::BackupService;
@@ -63,11 +63,11 @@ pub(super) type Serving = Pin<Box<dyn Future<Output = Result<(), RunError>> + Se
 
 /// The recorder of the process; a second node in it shares the first one's.
 pub(super) fn install_metrics() {
-    borough_proto::metrics::recorder::install();
+    borough_net::metrics::recorder::install();
     // A counter that first appears with its first event hides that event from `rate()`.
     for name in [
         "borough_elections_total",
-        crate::keeper::FOUND,
+        borough_node_storage::keeper::FOUND,
         "borough_cache_warmed_total",
         "borough_subscription_dead_letters_total",
         "borough_swept_documents_total",
@@ -131,7 +131,7 @@ pub(super) async fn listen(
         Runtime { pid: std::process::id(), addr: advertised.addr.clone(), admin: advertised.admin.clone() };
     node.disk.dir.keep_runtime(&runtime)?;
     tracing::info!(%addr, admin = %admin_addr, "listening");
-    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_proto::metrics::recorder::upkeep()));
+    node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(borough_net::metrics::recorder::upkeep()));
     if let Some(tls) = node.membership.tls.clone() {
         return Ok(grpc_with_tls(node, listener, tls));
     }

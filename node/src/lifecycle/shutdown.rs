@@ -6,8 +6,9 @@ use std::time::Duration;
 use borough_proto::wire;
 use tokio::time::Instant;
 
-use crate::background::{lost_files, report};
-use crate::fencing::probe;
+use crate::background::disk::lost_files;
+use crate::background::report;
+use crate::cluster::fencing::probe;
 use crate::node::Node;
 
 /// How long a leaving node waits for others to take over what it leads.
@@ -68,10 +69,10 @@ pub(super) async fn stop(node: &Arc<Node>) {
     }
     let groups = node.groups.all();
     let stopped = Arc::clone(node);
-    let flushing = crate::blocking::run(move || {
+    let flushing = crate::base::blocking::run(move || {
         lost_files::restore_all(&stopped.disk);
         for group in groups {
-            if let Err(error) = crate::store::Space::flush(&group.state.space().space) {
+            if let Err(error) = borough_node_storage::store::Space::flush(&group.state.space().space) {
                 tracing::warn!(group = %group.group, %error, "failed to flush the storage engine; the next start replays the log");
             }
         }

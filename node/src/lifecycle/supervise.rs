@@ -7,13 +7,12 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::{RunError, gate};
+use crate::background::disk::{damage, scrub};
 use crate::background::{
-    changes, damage, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, scrub,
-    subscriptions,
+    changes, housekeeping, indexes, join, map_sync, peer_watch, raft_timers, recovery, report, subscriptions,
 };
 use crate::control::drive;
-use crate::node::Node;
-use crate::{health, readiness};
+use crate::node::{Node, health, readiness};
 
 /// Makes a panic in any task, Raft's included, or in a thread of the log end the process with exit code 1.
 /// Panics that a storage engine raises on damaged files are excluded: those are caught and handled.
@@ -25,7 +24,8 @@ pub fn exit_on_panic(spared: Option<tokio::runtime::Id>) {
         let in_log = std::thread::current().name().is_some_and(|name| name.starts_with("wal-"));
         let is_spared =
             tokio::runtime::Handle::try_current().is_ok_and(|runtime| Some(runtime.id()) == spared);
-        if (in_log || (tokio::task::try_id().is_some() && !is_spared)) && !crate::store::is_panic_contained()
+        if (in_log || (tokio::task::try_id().is_some() && !is_spared))
+            && !borough_node_storage::store::is_panic_contained()
         {
             tracing::error!(%panic, "a task panicked; exiting so that other nodes take over");
             std::process::exit(1);
@@ -51,8 +51,8 @@ fn ungated_tasks(node: &Arc<Node>) -> Vec<Task> {
         ("events", crate::background::events::run(shared()).map(Ok).boxed()),
         ("health", health::log_changes(shared()).map(Ok).boxed()),
         ("damage", damage::run(shared()).map(Ok).boxed()),
-        ("lost files", crate::background::lost_files::run(shared()).map(Ok).boxed()),
-        ("open files", crate::background::open_files::run(shared()).map(Ok).boxed()),
+        ("lost files", crate::background::disk::lost_files::run(shared()).map(Ok).boxed()),
+        ("open files", crate::background::disk::open_files::run(shared()).map(Ok).boxed()),
         ("log compaction", housekeeping::compact(shared()).map(Ok).boxed()),
         ("failure check", housekeeping::watch_failures(shared()).boxed()),
     ]
@@ -62,23 +62,23 @@ fn ungated_tasks(node: &Arc<Node>) -> Vec<Task> {
 fn gated_tasks(node: &Arc<Node>) -> Vec<Task> {
     let shared = || Arc::clone(node);
     vec![
-        ("backup chains", crate::backup::chains::clean_up(shared()).map(Ok).boxed()),
+        ("backup chains", crate::operations::backup::chains::clean_up(shared()).map(Ok).boxed()),
         ("placement", drive::run(shared()).map(Ok).boxed()),
         ("confirmation", crate::background::confirm::run(shared()).map(Ok).boxed()),
-        ("split and merge", crate::reshard::schedule::run(shared()).map(Ok).boxed()),
-        ("local split", crate::reshard::pass::run(shared()).map(Ok).boxed()),
-        ("split cleanup", crate::reshard::serve::reopen_sources(shared()).map(Ok).boxed()),
-        ("revival", crate::revive::driver::run(shared()).map(Ok).boxed()),
-        ("revival seeds", crate::revive::seed::run(shared()).map(Ok).boxed()),
+        ("split and merge", crate::operations::reshard::schedule::run(shared()).map(Ok).boxed()),
+        ("local split", crate::operations::reshard::pass::run(shared()).map(Ok).boxed()),
+        ("split cleanup", crate::operations::reshard::serve::reopen_sources(shared()).map(Ok).boxed()),
+        ("revival", crate::operations::revive::driver::run(shared()).map(Ok).boxed()),
+        ("revival seeds", crate::operations::revive::seed::run(shared()).map(Ok).boxed()),
         ("transaction recovery", recovery::run(shared()).map(Ok).boxed()),
         ("index maintenance", indexes::run(shared()).map(Ok).boxed()),
         ("change feed", changes::run(shared()).map(Ok).boxed()),
         ("subscription maintenance", subscriptions::run(shared()).map(Ok).boxed()),
-        ("engine conversion", crate::background::convert::run(shared()).map(Ok).boxed()),
-        ("purge", crate::background::purge::run(shared()).map(Ok).boxed()),
+        ("engine conversion", crate::background::disk::convert::run(shared()).map(Ok).boxed()),
+        ("purge", crate::background::disk::purge::run(shared()).map(Ok).boxed()),
         ("time repair", crate::background::time_repair::run(shared()).map(Ok).boxed()),
         ("cache warming", crate::background::warm::run(shared()).map(Ok).boxed()),
-        ("sizes", crate::background::sizes::run(shared()).map(Ok).boxed()),
+        ("sizes", crate::background::disk::sizes::run(shared()).map(Ok).boxed()),
         ("scrub", scrub::run(shared()).map(Ok).boxed()),
         ("space reclamation", housekeeping::reclaim(shared()).map(Ok).boxed()),
         ("housekeeping", housekeeping::run(shared()).map(Ok).boxed()),
@@ -119,7 +119,7 @@ pub(super) async fn run(node: &Arc<Node>) -> RunError {
         },
         error = super::security::watch(node) => return error,
         refusal = peer_watch::run(Arc::clone(node)) => refusal,
-        () = node.membership.lost_writes.cancelled() => crate::fencing::Refusal::LostWrites,
+        () = node.membership.lost_writes.cancelled() => crate::cluster::fencing::Refusal::LostWrites,
     };
     node.disk.dir.error(refusal.to_string()).into()
 }

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use borough_proto::exchange::memory::{Amount, MemoryBudget};
+use borough_net::load::memory::{Amount, MemoryBudget};
 use tokio::sync::Semaphore;
 
-use crate::blocking::Scans;
-use crate::config::Config;
-use crate::pace::Pacer;
-use crate::traffic::Traffic;
+use crate::base::blocking::Scans;
+use crate::base::config::Config;
+use crate::base::pace::Pacer;
+use crate::cluster::traffic::Traffic;
 
 pub(crate) struct Admission {
     pub traffic: Arc<Traffic>,

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use borough_placement::observe::Observed;
 use parking_lot::Mutex;
 
-use crate::config::Config;
-use crate::map::MapCell;
-use crate::placement::catalog_machine::CatalogMachine;
-use crate::placement::observe::Observed;
+use crate::base::config::Config;
+use crate::cluster::catalog_machine::CatalogMachine;
+use crate::cluster::map::MapCell;
 
 pub(crate) struct Control {
     pub catalog: Arc<CatalogMachine>,

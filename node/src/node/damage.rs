@@ -4,15 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::identity::{DataDir, DataDirError};
+use borough_node_storage::keeper::FOUND;
+use borough_node_storage::store::Space as _;
 use borough_proto::{ClusterMap, GroupId, NodeId, ReplicaId, wire};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::identity::{DataDir, DataDirError};
-use crate::keeper::FOUND;
+use crate::base::registry::{Damaged, Registry, Standing};
 use crate::raft::{Group, OpenError};
-use crate::registry::{Damaged, Registry, Standing};
-use crate::store::Space as _;
 
 /// What to do if no other replica can replace a damaged one.
 pub(crate) const RECOVER: &str = "Keep every data directory. Stop the nodes, run `borough recover --data-dir DIR... \
@@ -134,7 +134,7 @@ impl Node {
             self.groups.set_aside(group.replica).await;
         }
         // If only the log is damaged, this puts what the damaged entry did on the disk. Otherwise it may fail.
-        drop(crate::blocking::run(move || group.state.space().space.flush()));
+        drop(crate::base::blocking::run(move || group.state.space().space.flush()));
     }
 
     /// Deletes a replica that is set aside, if it has been replaced.
@@ -163,7 +163,7 @@ impl Node {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::key;
+    use borough_proto::cluster::key;
     use wire::ReplicaRole::{Learner, Leaving, Voter};
 
     use super::*;

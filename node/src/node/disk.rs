@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use borough_node_storage::identity::DataDir;
+use borough_node_storage::store::BufferedEngine;
+use borough_node_storage::wal::Wal;
 use borough_proto::GroupId;
 use borough_proto::wire::DiskLevel;
 use parking_lot::Mutex;
 
-use crate::disk_trend::DiskTrend;
-use crate::identity::DataDir;
+use crate::base::disk_trend::DiskTrend;
+use crate::base::registry::Registry;
 use crate::raft::Reserve;
-use crate::registry::Registry;
-use crate::store::BufferedEngine;
-use crate::wal::Wal;
 
 pub(crate) struct Disk {
     pub dir: DataDir,

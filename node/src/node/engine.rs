@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
+use borough_node_storage::identity::DataDirError;
+use borough_node_storage::store::{ConvertibleEngine, Engine as _, SpaceId};
 use borough_proto::wire;
 
 use super::Node;
-use crate::config::EngineKind;
-use crate::identity::DataDirError;
+use crate::base::config::EngineKind;
 use crate::raft::Group;
-use crate::store::{ConvertibleEngine, Engine as _, SpaceId};
 
 impl Node {
     /// `None` for an engine that the node was given, as in the simulation.

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::fault::crash;
+use borough_node_storage::store::{
+    Engine as _, OldFiles, Pace, Space as _, SpaceId, StoreError, remove_moved_aside,
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::Node;
-use crate::fault::crash;
+use crate::base::registry::Standing;
 use crate::raft::Group;
-use crate::registry::Standing;
-use crate::store::{Engine as _, OldFiles, Pace, Space as _, SpaceId, StoreError, remove_moved_aside};
 
 const LOG_POLL: Duration = Duration::from_millis(50);
 const CLOSE_POLL: Duration = Duration::from_millis(200);
@@ -35,7 +37,7 @@ impl Node {
             resting.blocking_send((worked, go_on)).ok()?;
             rested.blocking_recv().ok()
         }));
-        let working = crate::blocking::run(move || work(&pace));
+        let working = crate::base::blocking::run(move || work(&pace));
         while let Some(Some((worked, go_on))) = self.stop.run_until_cancelled(rests.recv()).await {
             let next_burst =
                 self.admission.pacer.rest_after(worked, self.admission.traffic.is_serving()).await;
@@ -93,7 +95,7 @@ impl Node {
     async fn clear_leftovers(&self) -> Result<(), String> {
         let engine = Arc::clone(&self.disk.engine);
         let dir = self.disk.dir.path().to_owned();
-        let listing = crate::blocking::run(move || -> Result<_, StoreError> {
+        let listing = crate::base::blocking::run(move || -> Result<_, StoreError> {
             remove_moved_aside(&dir)?;
             // The spaces are listed first. In the other order, both lists would miss a space that became trash in between.
             let spaces = engine.spaces()?;
@@ -114,7 +116,7 @@ impl Node {
     /// Repeats the removals of spaces that have failed.
     async fn drop_abandoned_spaces(&self) -> Result<(), String> {
         let engine = Arc::clone(&self.disk.engine);
-        let listed = crate::blocking::run(move || engine.spaces()).await;
+        let listed = crate::base::blocking::run(move || engine.spaces()).await;
         let mut spaces = listed.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let logged = self.disk.wal.groups();
         spaces.retain(|id| match self.groups.replica(id.replica) {
@@ -127,7 +129,7 @@ impl Node {
         });
         let engine = Arc::clone(&self.disk.engine);
         let dropping = move || spaces.into_iter().try_for_each(|id| engine.drop_space(id));
-        let dropped = crate::blocking::run(dropping).await.map_err(|error| error.to_string())?;
+        let dropped = crate::base::blocking::run(dropping).await.map_err(|error| error.to_string())?;
         dropped.map_err(|error| error.to_string())
     }
 
@@ -136,7 +138,7 @@ impl Node {
     async fn close_deleted_files(&self) -> Result<(), String> {
         let list = || {
             let dir = self.disk.dir.path().to_owned();
-            crate::blocking::run(move || deleted_but_open(&dir))
+            crate::base::blocking::run(move || deleted_but_open(&dir))
         };
         let deadline = Instant::now() + CLOSE_MAX;
         // Files that are deleted later do not count, or a busy node might never finish.
@@ -160,7 +162,7 @@ impl Node {
             if let Some(outcome) = retirement.poll() {
                 return outcome.map_err(|error| error.to_string());
             }
-            if crate::disk::free_bytes(self.disk.dir.path()).is_ok_and(|free| free < needed) {
+            if borough_node_storage::disk::free_bytes(self.disk.dir.path()).is_ok_and(|free| free < needed) {
                 return Err(format!("its log needs {} MiB of free disk space", needed.div_ceil(1 << 20)));
             }
             self.stop.run_until_cancelled(tokio::time::sleep(LOG_POLL)).await.ok_or("it is stopping")?;

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock};
 
-use borough_proto::run::Lineage;
-use borough_proto::tls::Credentials;
+use borough_net::tls::Credentials;
+use borough_node_storage::identity::Identity;
+use borough_proto::cluster::run::Lineage;
 use borough_proto::{NodeId, ReplicaId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::certificates::Register;
-use crate::fencing::addresses::Addresses;
-use crate::identity::Identity;
-use crate::map::MapCell;
+use crate::cluster::certificates::Register;
+use crate::cluster::fencing::addresses::Addresses;
+use crate::cluster::map::MapCell;
 
 pub(crate) struct Membership {
     pub identity: Arc<OnceLock<Identity>>,
@@ -93,7 +93,7 @@ impl Membership {
         format!(
             "{}+f{}.{}",
             env!("CARGO_PKG_VERSION"),
-            borough_proto::format::CURRENT,
+            borough_proto::cluster::format::CURRENT,
             self.lineage.current()
         )
     }

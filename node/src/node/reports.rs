@@ -5,13 +5,12 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwapOption;
-use borough_proto::diagnostics::OpenFiles;
-use borough_proto::http_api::EmbeddedRouter;
+use borough_proto::health::diagnostics::OpenFiles;
+use borough_proto::rest::http_api::EmbeddedRouter;
 use borough_proto::{ReplicaId, wire};
+use borough_state::revive::Holdings;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-
-use crate::state::revive::Holdings;
 
 /// A replica's first unapplied entry, its last committed one, and the term and index of its last.
 type LogState = (u64, u64, (u64, u64));

@@ -15,7 +15,8 @@ use std::num::Wrapping;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use borough_proto::replicas::ContentHash;
+use borough_node_storage::store::{PointInTime, StoreError};
+use borough_proto::cluster::replicas::ContentHash;
 use borough_proto::wire;
 use openraft::EntryPayload;
 use parking_lot::Mutex;
@@ -25,7 +26,6 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128_with_seed};
 
 use super::state_machine::{RAFT_PREFIX, ReplicaState};
 use super::types::{Entry, Proposal, parts, proposal};
-use crate::store::{PointInTime, StoreError};
 
 /// Bytes read between checks for cancellation.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -7,8 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use borough_proto::membership::LAG_TARGET;
-use borough_proto::{GroupId, NodeId, ReplicaId, units};
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_proto::cluster::membership::LAG_TARGET;
+use borough_proto::text::units;
+use borough_proto::{GroupId, NodeId, ReplicaId};
 use openraft::alias::InstantOf;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ClientWriteError, RaftError};
@@ -17,13 +19,12 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::barrier::WriteBarrier;
-use super::check_quorum::CheckQuorum;
-use super::confirm::{Confirmer, Round};
-use super::contact::{Contact, rank};
-use super::peers::Peers;
+use super::leadership::check_quorum::CheckQuorum;
+use super::leadership::confirm::{Confirmer, Round};
+use super::leadership::contact::{Contact, rank};
 use super::state_machine::{Progress, ReplicaState, SnapshotData, StateMachine};
+use super::transport::peers::Peers;
 use super::types::{Member, Proposal, Reply, SnapshotMeta, TypeConfig, Vote, parts};
-use crate::fault::defect::{self, Defect};
 
 mod health;
 mod members;
@@ -54,7 +55,7 @@ pub struct Group {
     raft: GroupRaft,
     peers: Arc<Peers>,
     confirmer: Arc<Confirmer>,
-    pub(super) clock: Arc<crate::clock::Standing>,
+    pub(super) clock: Arc<crate::base::clock::Standing>,
     /// The latest round of leadership confirmation. Reads join it until it is sent.
     round: Mutex<Option<Arc<Round>>>,
     /// The latest freshness bound: a time at which this replica was current, and the index that proves it.

@@ -8,28 +8,28 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use borough_proto::units::millis;
+use borough_node_storage::identity::DataDirError;
+use borough_node_storage::store::{Engine, StoreError};
+use borough_node_storage::wal::{GroupLog, Wal, WalError};
+use borough_proto::text::units::millis;
 use borough_proto::{GroupId, ReplicaId, wire};
 use openraft::{Config as RaftSettings, Raft, SnapshotPolicy};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::confirm::Confirmer;
 use super::drains::Drains;
 use super::group::Group;
+use super::leadership::confirm::Confirmer;
 use super::log_storage::LogStorage;
-use super::network::NetworkFactory;
-use super::peers::Peers;
 use super::reserve::Reserve;
 use super::snapshot::{SnapshotReceiver, SnapshotSender};
 use super::state_machine::{Machine, ReplicaState, StateMachine};
-use crate::clock::Standing;
-use crate::config::Config;
-use crate::identity::DataDirError;
-use crate::pace::Pacer;
-use crate::store::{Engine, StoreError};
-use crate::wal::{GroupLog, Wal, WalError};
+use super::transport::network::NetworkFactory;
+use super::transport::peers::Peers;
+use crate::base::clock::Standing;
+use crate::base::config::Config;
+use crate::base::pace::Pacer;
 
 /// Compaction keeps `log.purge-after-bytes` divided by this, so that a briefly absent follower needs no snapshot.
 const KEEP_DIVISOR: u64 = 4;
@@ -264,11 +264,11 @@ impl Groups {
             let log = log.clone();
             let (drains, overlay_bytes_max) = (Arc::clone(&self.drains), self.overlay_bytes_max);
             move || {
-                crate::fault::crash::reached("replica-opening");
+                borough_node_storage::fault::crash::reached("replica-opening");
                 ReplicaState::open(replica, group, engine, log, machine, overlay_bytes_max, drains)
             }
         };
-        let state = crate::blocking::run(opening)
+        let state = crate::base::blocking::run(opening)
             .await
             .map_err(|error| OpenError::Raft { replica, detail: error.to_string() })?
             .map_err(|source| OpenError::Store { replica, source })?;
@@ -495,7 +495,7 @@ impl Groups {
         });
         group.shutdown().await;
         let state = Arc::clone(&group.state);
-        let _ = crate::blocking::run(move || state.stop_applying()).await;
+        let _ = crate::base::blocking::run(move || state.stop_applying()).await;
         self.receiver.forget(replica);
         self.growth.lock().remove(&replica);
     }
@@ -507,7 +507,7 @@ impl Groups {
         self.forget_log(replica).await?;
         self.set_aside.lock().remove(&replica);
         let groups = Arc::clone(self);
-        let swept = crate::blocking::run(move || groups.sweep_spaces()).await;
+        let swept = crate::base::blocking::run(move || groups.sweep_spaces()).await;
         swept.unwrap_or(Ok(()))
     }
 

@@ -9,6 +9,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 
+use borough_node_storage::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
 use bytes::Bytes;
 use futures::Stream;
 use openraft::storage::{EntryResponder, IOFlushed, RaftLogStorage, RaftStateMachine};
@@ -22,7 +23,6 @@ use super::timeline::Stage;
 use super::types::{
     Entry, LogId, Membership, Proposal, TypeConfig, Vote, encode_payload, entry, log_id, parts,
 };
-use crate::wal::{Damage, Done, GroupLog, Record, VoteRecord, WalError};
 
 /// The size limit for the entries of one append message. A larger entry is sent alone.
 const APPEND_BYTES_MAX: u64 = 1 << 20;

@@ -9,43 +9,34 @@
 //!   for reads. `lease` lets one such proof last for a while. `lag` tells whether a replica could take over.
 
 pub mod barrier;
-mod check_quorum;
-mod confirm;
-mod contact;
 mod content_hash;
 mod drains;
 pub mod group;
 pub mod groups;
 mod invariants;
-mod lag;
 mod large;
-mod lease;
+mod leadership;
 pub mod log_storage;
-pub mod network;
-mod notices;
-pub mod peers;
-mod pipeline;
 mod reserve;
-mod round_trips;
 pub mod snapshot;
 pub mod state_machine;
 pub(crate) mod stored;
 #[cfg(test)]
 pub mod tests;
 pub mod timeline;
+pub mod transport;
 pub mod types;
-mod validate;
 
-pub(crate) use borough_proto::membership::Wait;
-pub(crate) use confirm::ROUTER_RUNTIME;
+pub(crate) use borough_proto::cluster::membership::Wait;
 pub use content_hash::ContentHashError;
 pub(crate) use content_hash::{Hashing, Scrub};
 pub(crate) use group::Shortcuts;
 pub use group::{Group, GroupView, ProposeError, ReadError};
 pub use groups::{Groups, OpenError};
-pub(crate) use lag::WINDOW as CATCH_UP_WINDOW;
-pub use peers::{AddressBook, Peers};
+pub(crate) use leadership::confirm::ROUTER_RUNTIME;
+pub(crate) use leadership::lag::WINDOW as CATCH_UP_WINDOW;
 pub(crate) use reserve::Reserve;
 pub use reserve::has_reserve;
 pub use state_machine::{Generation, Machine, ReplicaState};
+pub use transport::peers::{AddressBook, Peers};
 pub use types::{Reply, proposal, stamped_proposal};

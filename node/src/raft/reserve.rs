@@ -17,7 +17,7 @@ use borough_proto::GroupId;
 use borough_proto::wire::DiskLevel;
 use tokio::time::Instant;
 
-use crate::config::LimitsConfig;
+use crate::base::config::LimitsConfig;
 
 /// Enough for new log segments and a flush of the engine's write buffer, however high the limit is.
 const LOW_BYTES_MAX: u64 = 128 << 20;
@@ -33,7 +33,7 @@ fn low_bytes(limit: u64) -> u64 {
 /// Whether more than half of `limit`, or more than `LOW_BYTES_MAX`, is free in `dir`. Asks the file system each time,
 /// because catching up can use the reserve between two periodic checks.
 pub fn has_reserve(dir: &Path, limit: u64) -> bool {
-    crate::disk::free_bytes(dir).is_ok_and(|free| free > low_bytes(limit))
+    borough_node_storage::disk::free_bytes(dir).is_ok_and(|free| free > low_bytes(limit))
 }
 
 /// What a node knows about its own reserve and those of its groups.

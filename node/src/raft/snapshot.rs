@@ -8,15 +8,18 @@
 //! When a write overwrites a key that the scan has not reached, the old value is sent early instead of kept in
 //! memory. The receiver accepts keys in any order, so the scan rarely has to spill to disk.
 
-pub(super) mod compression;
-pub(super) mod staging;
+pub(crate) mod compression;
+pub(crate) mod staging;
 
-use std::collections::HashMap;
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use borough_node_storage::fault::crash;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::snapshot::PointInTime;
+use borough_node_storage::store::{Batch, StoreError};
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::raft_client::RaftClient;
 use borough_proto::{GroupId, NodeId, ReplicaId, wire};
@@ -32,19 +35,15 @@ use tonic::Status;
 use self::compression::Payload;
 use self::staging::Staging;
 use super::group::Group;
-use super::peers::{PeerError, Peers};
 use super::state_machine::{ReplicaState, SnapshotData};
+use super::transport::peers::{PeerError, Peers};
+use super::transport::validate;
 use super::types::{
     SnapshotMeta, StoredMembership, Vote, log_id_from_wire, log_id_to_wire, membership_from_wire,
     membership_to_wire, vote_from_wire, vote_to_wire,
 };
-use super::validate;
-use crate::config::buffers::Buffers;
-use crate::fault::crash;
-use crate::fault::defect::{self, Defect};
-use crate::pace::Pacer;
-use crate::store::snapshot::PointInTime;
-use crate::store::{Batch, StoreError};
+use crate::base::config::buffers::Buffers;
+use crate::base::pace::Pacer;
 
 const CHUNK_BYTES: usize = 256 << 10;
 /// More than a sender can put into a chunk. Empty pairs would take eight times their size in memory (I10).
@@ -235,7 +234,7 @@ impl SnapshotSender {
                 bytes += sent;
                 metrics::counter!(MOVED_BYTES, "way" => "snapshot").increment(sent);
                 let Payload { data, plain_bytes } =
-                    crate::blocking::run(move || Payload::compressed(data)).await?;
+                    crate::base::blocking::run(move || Payload::compressed(data)).await?;
                 let crc32 = crc32fast::hash(&data);
                 let chunk =
                     wire::SnapshotChunk { header: None, sequence, crc32, data, end: ended, plain_bytes };
@@ -272,11 +271,11 @@ impl Transfer {
             let scanned = if overwritten.is_none() { scan.next_chunk(CHUNK_BYTES)? } else { None };
             Ok::<_, StoreError>((overwritten, scanned))
         };
-        let (overwritten, scanned) = crate::blocking::run(read).await??;
+        let (overwritten, scanned) = crate::base::blocking::run(read).await??;
         let last = scanned.as_ref().and_then(|pairs| pairs.last()).map(|(key, _)| key.clone());
         let Some(mut pairs) = overwritten.or(scanned) else { return Ok(None) };
         if defect::has(Defect::ForgetRequests) {
-            pairs.retain(|(key, _)| !crate::state::is_memory_of_requests(key));
+            pairs.retain(|(key, _)| !borough_state::is_memory_of_requests(key));
         }
         let data = encode_pairs(&pairs);
         let sent = last.map_or_else(|| Sent::Overwritten(data.clone()), Sent::Scanned);
@@ -548,7 +547,7 @@ impl SnapshotReceiver {
         group.state.staged_bytes.store(0, Ordering::Relaxed);
         group.state.begin_copy(last_index);
         let state = Arc::clone(&group.state);
-        let staged = crate::blocking::run(move || state.stage()).await;
+        let staged = crate::base::blocking::run(move || state.stage()).await;
         let (generation, space) =
             staged.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
         let writes_tables = group.state.has_tables();
@@ -590,7 +589,7 @@ async fn discard(state: &Arc<ReplicaState>, mut partial: Partial) {
         }
     };
     // This fails only if the runtime is shutting down.
-    let _ = crate::blocking::run(removing).await;
+    let _ = crate::base::blocking::run(removing).await;
 }
 
 pub(crate) fn snapshot_meta(header: &wire::SnapshotHeader) -> Result<SnapshotMeta, String> {
@@ -606,7 +605,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::pace::tests::make_writes_suffer;
+    use crate::base::pace::tests::make_writes_suffer;
 
     #[tokio::test(start_paused = true)]
     async fn only_urgent_snapshots_keep_the_full_rate_while_requests_suffer() {

@@ -28,26 +28,27 @@ use tokio::task::JoinHandle;
 
 use self::holds::Hold;
 pub(super) use self::holds::Progress;
+use borough_node_storage::fault::crash;
+use borough_node_storage::store::snapshot::{PointInTime, VersionedSpace};
+use borough_node_storage::store::{DamageLatch, Engine, Space, SpaceId, StoreError, Watched};
+use borough_node_storage::wal::GroupLog;
+
 use self::read_ahead::ReadAhead;
 use self::spill::SpillSpace;
 use self::witness::Witness;
 use super::content_hash::Scrub;
 use super::drains::Drains;
 use super::invariants::Invariants;
-use super::lag::{Followers, Meter};
-use super::lease::{Lease, Promise};
+use super::leadership::lag::{Followers, Meter};
+use super::leadership::lease::{Lease, Promise};
 use super::log_storage::read_lazily;
-use super::notices::Notices;
 use super::timeline::{Stage, Timeline};
+use super::transport::notices::Notices;
 use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
     log_id_to_wire, proposal_message,
 };
-use crate::blocking::Adaptive;
-use crate::fault::crash;
-use crate::store::snapshot::{PointInTime, VersionedSpace};
-use crate::store::{DamageLatch, Engine, Space, SpaceId, StoreError, Watched};
-use crate::wal::GroupLog;
+use crate::base::blocking::Adaptive;
 
 /// The prefix of Raft's own keys in a space. State machines must not touch them.
 pub(super) const RAFT_PREFIX: &[u8] = b"r/";
@@ -89,7 +90,6 @@ pub trait Machine: Send + Sync + 'static {
     ///
     /// # Errors
     /// [`StoreError`]; the replica then stops.
-    #[doc(hidden)]
     fn apply_some(
         &self,
         space: &VersionedSpace,
@@ -100,17 +100,14 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Called after each batch, before its index is published. `begin_scan` starts a scan of the state that it has left.
-    #[doc(hidden)]
     fn after_batch(&self, _begin_scan: &dyn Fn() -> PointInTime) {}
 
     /// Where keys are loaded ahead of apply. `None` if the machine's state is in memory.
-    #[doc(hidden)]
     fn load_threads(&self) -> Option<&Arc<Adaptive>> {
         None
     }
 
     /// The keys that applying `command` will read, as far as they are known before.
-    #[doc(hidden)]
     fn keys_read_by(&self, _command: Bytes) -> Vec<Bytes> {
         Vec::new()
     }
@@ -121,7 +118,6 @@ pub trait Machine: Send + Sync + 'static {
     }
 
     /// Whether a follower that is away for seconds would fall behind the usual log.
-    #[doc(hidden)]
     fn log_grows_fast(&self) -> bool {
         false
     }
@@ -400,7 +396,7 @@ impl ReplicaState {
     ///
     /// # Errors
     /// [`StoreError`] from the engine.
-    pub fn stage(&self) -> Result<(u64, Arc<dyn crate::store::Space>), StoreError> {
+    pub fn stage(&self) -> Result<(u64, Arc<dyn borough_node_storage::store::Space>), StoreError> {
         let generation = self.next_generation.fetch_add(1, Ordering::Relaxed);
         let id = SpaceId { replica: self.id, generation };
         self.engine.drop_space(id)?;
@@ -633,7 +629,7 @@ impl ReplicaState {
         drop(old);
         self.unstaged.lock().clear();
         let (engine, replica) = (Arc::clone(&self.engine), self.id);
-        let dropping = crate::blocking::run(move || {
+        let dropping = crate::base::blocking::run(move || {
             if let Err(error) = engine.drop_space(old_id) {
                 tracing::warn!(%replica, %error, "failed to remove data replaced by a snapshot; will retry at the next start or purge");
             }
@@ -668,7 +664,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let state = Arc::clone(&self.0);
-        let meta = crate::blocking::run(move || state.flush()).await.map_err(io::Error::other)??;
+        let meta = crate::base::blocking::run(move || state.flush()).await.map_err(io::Error::other)??;
         Ok(Snapshot { meta, snapshot: SnapshotData::Local })
     }
 }
@@ -749,7 +745,7 @@ mod tests {
             state.begin_copy(state.applied() + 1);
             assert_eq!(state.copy_restarts(), Some(restarts));
         }
-        alone.write(1, vec![crate::state::tests::put("id", "{}")]).await;
+        alone.write(1, vec![borough_state::tests::put("id", "{}")]).await;
         assert_eq!(state.copy_restarts(), None);
         state.begin_copy(state.applied() + 1);
         assert_eq!(state.copy_restarts(), Some(0));

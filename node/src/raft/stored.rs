@@ -1,5 +1,6 @@
 //! Decodes what a replica has stored, for readers that do not run its group.
 
+use borough_node_storage::store::{Space, StoreError};
 use borough_proto::{GroupId, wire};
 use bytes::Bytes;
 use openraft::EntryPayload;
@@ -8,7 +9,6 @@ use prost::Message;
 use super::groups::decode_note;
 use super::state_machine::APPLIED_KEY;
 use super::types::{decode_payload, membership_to_wire, proposal_message};
-use crate::store::{Space, StoreError};
 
 /// What a log entry holds.
 pub(crate) enum Payload {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::cause::Cause;
-use borough_proto::tls::renewal::RENEWAL_MS;
-use borough_proto::{token, wire};
+use borough_net::exchange::cause::Cause;
+use borough_net::tls::renewal::RENEWAL_MS;
+use borough_proto::cluster::token;
+use borough_proto::wire;
 use futures::future::join_all;
 use tonic::{Code, Request, Response, Status};
 use wire::catalog_command::Change;
@@ -12,8 +13,8 @@ use wire::security_change::Action;
 
 use super::authorize::Peer;
 use super::cluster::ClusterService;
-use crate::clock::now_ms;
-use crate::fencing::probe;
+use crate::base::clock::now_ms;
+use crate::cluster::fencing::probe;
 use crate::node::Node;
 
 /// Revoked certificates travel with the cluster map.

@@ -11,9 +11,8 @@ use axum::routing::get;
 use tokio::sync::Mutex;
 
 use super::{gauges, replicas};
-use crate::node::Node;
-use crate::opening::Progress;
-use crate::{health, readiness};
+use crate::base::opening::Progress;
+use crate::node::{Node, health, readiness};
 
 const READY: &str = "ready";
 /// A start is hung after this many times `raft.down-after` without progress. A restart repeats all of its work, so it
@@ -70,11 +69,11 @@ pub(crate) fn obstacle(node: &Node) -> Option<String> {
         "the node is leaving"
     } else if node.membership.identity.get().is_none() {
         "the node has not joined a cluster: run `borough cluster init`, or start it with --join"
-    } else if let Err(why) = borough_proto::format::check_served(&node.map.get()) {
+    } else if let Err(why) = borough_proto::cluster::format::check_served(&node.map.get()) {
         return Some(why);
     } else if !node.membership.ready.load(Ordering::Relaxed) {
         "the node is starting"
-    } else if let Some(why) = borough_proto::metrics::recorder::expired_certificate() {
+    } else if let Some(why) = borough_net::metrics::recorder::expired_certificate() {
         return Some(why);
     } else {
         return readiness::obstacle(node);
@@ -96,7 +95,7 @@ async fn readyz(State(admin): State<Admin>) -> (StatusCode, String) {
 
 async fn render(State(admin): State<Admin>) -> Result<String, StatusCode> {
     let turn = admin.rendering.lock_owned().await;
-    let page = crate::blocking::run(move || {
+    let page = crate::base::blocking::run(move || {
         let _turn = turn;
         gauges::page(&admin.node)
     });
@@ -108,7 +107,7 @@ mod tests {
     use tower::ServiceExt as _;
 
     use super::*;
-    use crate::opening::Io;
+    use crate::base::opening::Io;
 
     #[tokio::test(start_paused = true)]
     async fn a_start_is_never_ready_and_is_live_until_it_hangs() {

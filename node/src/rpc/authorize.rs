@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use borough_proto::exchange::cause::Cause;
-use borough_proto::exchange::channel::USER_AGENT;
-use borough_proto::tls::Role;
+use borough_net::exchange::cause::Cause;
+use borough_net::exchange::channel::USER_AGENT;
+use borough_net::tls::Role;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use http_body_util::{BodyStream, StreamBody};
@@ -15,7 +15,7 @@ use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, header};
 use tower::Service;
 
-use crate::map::MapCell;
+use crate::cluster::map::MapCell;
 
 /// The other end of a connection. Requests carry none while TLS is off.
 pub struct Peer {

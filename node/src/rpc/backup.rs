@@ -3,26 +3,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::backup::{CALL_MAX, TOKEN_HEADER};
-use borough_proto::format::{Feature, OLDEST};
-use borough_proto::wire::{self, Fault, FaultCode, backup_request::Call, catalog_command::Change};
-use borough_proto::wire::{data_reply, data_request};
-use borough_proto::{ShardId, token};
+use borough_net::exchange::backup::{CALL_MAX, TOKEN_HEADER};
+use borough_proto::ShardId;
+use borough_proto::cluster::format::{Feature, OLDEST};
+use borough_proto::cluster::token;
+use borough_proto::wire::backup_request::Call;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::{self, Fault, FaultCode, data_reply, data_request};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::authorize::{Peer, Trust};
 use super::data::DataService;
-use crate::backup::{
-    chain_lost, chains,
-    cut::{self, Cuts},
-    phases, refuse_standby, source, target,
-};
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::control::{events, meta_leader};
 use crate::node::Node;
-use crate::reshard::restore::split_for;
+use crate::operations::backup::cut::{self, Cuts};
+use crate::operations::backup::{chain_lost, chains, phases, refuse_standby, source, target};
+use crate::operations::reshard::restore::split_for;
 use crate::transactions::{Host as _, Leader};
 
 /// How long a call waits for the caller's version of the map.
@@ -362,12 +361,12 @@ impl wire::backup_server::Backup for BackupService {
 #[cfg(test)]
 mod tests {
     use borough_proto::ClusterMap;
-    use borough_proto::positions::Positions;
+    use borough_proto::data::positions::Positions;
     use borough_proto::wire::op::Action;
+    use borough_state::tests::{command, op, put, unit};
 
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{command, op, put, unit};
     use crate::transactions::{background_deadline, erase};
 
     #[tokio::test(start_paused = true)]

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use borough_proto::tls::Certificate;
-use borough_proto::token::{self, Digest};
+use borough_net::tls::Certificate;
+use borough_proto::cluster::token::{self, Digest};
 use borough_proto::wire;
 use tonic::{Request, Response, Status};
 

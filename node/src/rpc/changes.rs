@@ -3,12 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::memory::page_bytes;
+use borough_net::load::memory::page_bytes;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::wire::changes_reply::Result as Reply;
 use borough_proto::wire::changes_request::Call;
 use borough_proto::wire::{self, Fault, FaultCode, HashRange};
 use borough_proto::{NodeId, ShardId};
+use borough_state::changes::{Query, Unreadable};
 use prost::Message as _;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
@@ -17,7 +18,6 @@ use tonic::{Request, Response, Status};
 use super::data::read_failed;
 use crate::node::Node;
 use crate::shard::Shard;
-use crate::state::changes::{Query, Unreadable};
 
 /// Calls in flight. Most of them only wait.
 const CALLS_MAX: usize = 65_536;

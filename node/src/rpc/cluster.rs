@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::fence::{Headers, is_from_node};
-use borough_proto::{ClusterMap, NodeId, format, wire};
+use borough_net::exchange::fence::{Headers, is_from_node};
+use borough_proto::cluster::format;
+use borough_proto::{ClusterMap, NodeId, wire};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -176,7 +177,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::IndexChange>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        let change = wire::IndexChange { stamp_ms: crate::clock::now_ms(), ..request.into_inner() };
+        let change = wire::IndexChange { stamp_ms: crate::base::clock::now_ms(), ..request.into_inner() };
         self.propose(Change::Index(change)).await.map(Response::new)
     }
 
@@ -247,7 +248,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         if let Some(reason) = node.disk.catalog_lacks_space().filter(|_| !reads) {
             return Err(Status::resource_exhausted(reason));
         }
-        let plan_reshard = move |wanted| crate::reshard::schedule::plan(node, wanted, None);
+        let plan_reshard = move |wanted| crate::operations::reshard::schedule::plan(node, wanted, None);
         if request.forwarded {
             return Ok(Response::new(operate(node, call, plan_reshard).await));
         }
@@ -302,7 +303,7 @@ impl Watching {
                 changed = self.map.changed() => changed.ok()?,
                 () = tokio::time::sleep(WATCH_KEEPALIVE) => {
                     // The watcher then tries another node, which may know of revoked tokens.
-                    if crate::health::is_cut_off(&self.node) {
+                    if crate::node::health::is_cut_off(&self.node) {
                         return None;
                     }
                 }
@@ -339,7 +340,7 @@ impl Watching {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::run::Lineage;
+    use borough_proto::cluster::run::Lineage;
     use wire::cluster_server::Cluster as _;
 
     use super::*;

@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use borough_proto::exchange::local::Replies;
+use borough_net::exchange::local::Replies;
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
 use futures::stream::{BoxStream, FuturesUnordered};
@@ -24,9 +25,8 @@ use wire::data_request::Op;
 use wire::{Fault, FaultCode};
 
 use super::authorize::Peer;
-use crate::clock::now_ms;
-use crate::fault::defect::{self, Defect};
-use crate::fault::reorder;
+use crate::base::clock::now_ms;
+use crate::base::fault::reorder;
 use crate::node::Node;
 use crate::raft::{ReadError, Shortcuts};
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
@@ -475,7 +475,7 @@ async fn serve_here(
             match &answer {
                 Answer::Read(_) => node.admission.answered(false, arrived.elapsed()),
                 // An index build must not give way to its own steps.
-                Answer::Write(_) if caller == borough_proto::exchange::caller::NODE => {}
+                Answer::Write(_) if caller == borough_net::load::caller::NODE => {}
                 Answer::Write(_) => node.admission.answered(true, arrived.elapsed()),
                 Answer::Scan(_) | Answer::IndexScan(_) => {
                     node.admission.pacer.answered_query(arrived.elapsed())

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::exchange::fence::{check_recipient, check_sender};
-use borough_proto::run::Run;
+use borough_net::exchange::fence::{check_recipient, check_sender};
+use borough_proto::cluster::run::Run;
 use borough_proto::{NodeId, wire};
 use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-use crate::fencing;
+use crate::cluster::fencing;
 use crate::node::Node;
 
 /// Refuses calls that are meant for another process or that come from a copy.

@@ -2,20 +2,20 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use borough_net::metrics::{Process, recorder};
+use borough_node_storage::store::Engine as _;
+use borough_placement::catalog::operations::is_open;
 use borough_proto::ClusterMap;
-use borough_proto::age::seconds_since;
-use borough_proto::conditions::{Kind, first_token_expiry_ms};
-use borough_proto::http_api::{OperationStatus, StartProgress};
-use borough_proto::metrics::{Process, recorder};
+use borough_proto::health::conditions::{Kind, first_token_expiry_ms};
+use borough_proto::rest::http_api::{OperationStatus, StartProgress};
+use borough_proto::text::age::seconds_since;
 use borough_proto::wire::MoveStep;
+use borough_state::subscriptions::oldest_ms;
 use metrics::{counter, gauge};
 
+use crate::base::clock;
 use crate::control::conditions;
-use crate::node::Node;
-use crate::placement::catalog::operations::is_open;
-use crate::state::subscriptions::oldest_ms;
-use crate::store::Engine as _;
-use crate::{clock, health};
+use crate::node::{Node, health};
 
 /// Blocks while it measures the engine's files.
 pub fn page(node: &Node) -> String {
@@ -74,14 +74,15 @@ fn cluster(node: &Node) {
         .map
         .iter()
         .filter(|_| leads)
-        .flat_map(|map| crate::quotas::usage(map, &node.control.observed.lock()));
+        .flat_map(|map| crate::node::quotas::usage(map, &node.control.observed.lock()));
     let fullest = usage.map(|(_, max_bytes, bytes)| bytes as f64 / max_bytes as f64).fold(0.0, f64::max);
     gauge!("borough_cluster_quota_used_ratio").set(fullest);
     let backup = catalog.last_backup.as_ref().filter(|_| leads);
     let age = |time_ms| seconds_since(time_ms, clock::now_ms()).unwrap_or(f64::INFINITY);
     gauge!("borough_cluster_backup_age_seconds").set(backup.map_or(0.0, |backup| age(backup.time_ms)));
-    let erased_ms =
-        crate::placement::purge::erased_through_ms(&catalog, clock::now_ms()).filter(|_| leads).unwrap_or(0);
+    let erased_ms = borough_placement::operations::purge::erased_through_ms(&catalog, clock::now_ms())
+        .filter(|_| leads)
+        .unwrap_or(0);
     gauge!("borough_erased_through_timestamp_seconds").set(erased_ms as f64 / 1e3);
     // The page needs no token, so it names none.
     let expiry_ms = first_token_expiry_ms(&node.map.get().security().tokens, clock::now_ms());
@@ -116,7 +117,7 @@ fn replicas(node: &Node) {
     let leaderless = health::leaderless(node).iter().filter_map(|group| group.shard()).count();
     gauge!("borough_replicas_leaderless").set(leaderless as f64);
     gauge!("borough_replicas_damaged").set(node.disk.registry.damaged().len() as f64);
-    let behind = crate::readiness::voters_behind(node).len();
+    let behind = crate::node::readiness::voters_behind(node).len();
     gauge!("borough_replicas_behind").set((behind + health::rebuilding(node)) as f64);
     gauge!("borough_snapshot_rate_share").set(node.admission.pacer.share());
     let shards = node.shards.load();
@@ -180,7 +181,7 @@ fn limits(node: &Node) {
         .values()
         .map(|it| it.machine.header().changes_bytes / it.machine.limit_factor())
         .max();
-    let keys = crate::idempotency::report(node);
+    let keys = crate::transactions::idempotency::report(node);
     gauge!("borough_idempotency_window_seconds").set(keys.window_seconds as f64);
     gauge!("borough_idempotency_bytes").set(keys.bytes as f64);
     for (limit, used, max) in [

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use borough_proto::{ReplicaId, wire};
 use tonic::{Request, Response, Status};
 
-use crate::background::scrub::compare;
+use crate::background::disk::scrub::compare;
 use crate::node::Node;
 
 /// Serves `borough.v1.Markers`.

@@ -4,7 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use borough_proto::exchange::turn::{Batching, others_first};
+use borough_net::exchange::turn::{Batching, others_first};
 use borough_proto::{ReplicaId, wire};
 use futures::stream::FuturesUnordered;
 use futures::{Stream, StreamExt};
@@ -13,7 +13,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use wire::raft_frame::Body;
 
-use crate::fault::reorder;
+use crate::base::fault::reorder;
 use crate::node::Node;
 
 const REPLIES_QUEUED_MAX: usize = 4096;
@@ -163,7 +163,7 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     let body = match node.groups.voter(ReplicaId(to)) {
         Some(replica) if replica.group.get() == group => {
             // Entries can use up the reserve between two periodic checks.
-            let free = || crate::disk::free_bytes(node.disk.dir.path()).unwrap_or(0);
+            let free = || borough_node_storage::disk::free_bytes(node.disk.dir.path()).unwrap_or(0);
             if node.disk.full.load(Ordering::Relaxed) && !node.disk.reserve.follows(replica.group, free) {
                 let limit = node.config.limits.disk_free_bytes_min;
                 replica

@@ -14,13 +14,13 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
-use borough_proto::listen::browsers::{foreign_host, host_of, is_from_other_site};
-use borough_proto::replicas::{ContentHash, IndexCheck, ReplicaList, ReplicaReport, Role};
+use borough_net::listen::browsers::{foreign_host, host_of, is_from_other_site};
+use borough_proto::cluster::replicas::{ContentHash, IndexCheck, ReplicaList, ReplicaReport, Role};
 use serde::Deserialize;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use crate::background::scrub::compare;
+use crate::background::disk::scrub::compare;
 use crate::node::Node;
 use crate::raft::{ContentHashError, Group};
 use crate::transactions::{Leader, verify};

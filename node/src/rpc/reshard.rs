@@ -6,7 +6,7 @@ use borough_proto::wire;
 use tonic::{Request, Response, Status};
 
 use crate::node::Node;
-use crate::reshard::serve::serve;
+use crate::operations::reshard::serve::serve;
 
 /// Serves `borough.v1.Resharder`.
 pub struct ReshardService(pub Arc<Node>);

@@ -10,7 +10,7 @@ use tonic::{Request, Response, Status};
 use super::cluster::meta_status;
 use crate::control::meta_leader::{self, Asked};
 use crate::node::Node;
-use crate::revive::{self, command};
+use crate::operations::revive::{self, command};
 
 /// How long a call looks for the meta leader.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::run::{Lineage, Run};
+use borough_proto::cluster::run::{Lineage, Run};
 use borough_proto::{ClusterMap, NodeId, wire};
 use tonic::{Request, Response, Status};
 

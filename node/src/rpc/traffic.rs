@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
-use borough_proto::metrics::recorder;
+use borough_net::metrics::recorder;
 use borough_proto::{NodeId, ShardId, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use crate::background::report::diagnostics;
-use crate::blocking;
+use crate::base::blocking;
+use crate::cluster::traffic::warm;
 use crate::node::Node;
-use crate::traffic::warm;
 
 /// Shards whose keys are loaded at once. The others wait for as long as their senders do.
 const WARMING_MAX: usize = 4;

@@ -8,13 +8,13 @@
 #[cfg(test)]
 mod tests;
 
+use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
+use borough_node_storage::store::{KeyRange, Scan, StoreError};
+use borough_state::View;
+use borough_state::index::collection_of;
 use bytes::Bytes;
 
-use crate::cache::Cache;
-use crate::state::View;
-use crate::state::index::collection_of;
-use crate::store::snapshot::{Instance, VersionedSpace};
-use crate::store::{KeyRange, Scan, StoreError};
+use crate::base::cache::Cache;
 
 pub(super) struct ApplyView<'a> {
     pub space: &'a VersionedSpace,

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use borough_proto::wire::BacklogRisk;
+use borough_state::subscriptions::Queues;
 use parking_lot::Mutex;
 use tokio::time::Instant;
-
-use crate::state::subscriptions::Queues;
 
 /// By subscription.
 #[derive(Default)]

@@ -61,8 +61,9 @@ impl Backpressure {
 
 #[cfg(test)]
 mod tests {
+    use borough_state::tests::{command, put, unit};
+
     use super::*;
-    use crate::state::tests::{command, put, unit};
 
     /// The seconds in which 1,000 writes of so many documents of this size are admitted.
     async fn seconds(documents: usize, bytes: usize, all_lag: bool) -> u64 {

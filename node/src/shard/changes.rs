@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_proto::wire::{self, HashRange};
+use borough_state::changes::{self, Query, Rules, Unreadable};
+use borough_state::{Header, load_header};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Shard, ShardReadError};
 use crate::raft::ReadError;
-use crate::state::changes::{self, Query, Rules, Unreadable};
-use crate::state::{Header, load_header};
 
 type Outcome = Result<Result<wire::ChangesPage, Unreadable>, ShardReadError>;
 
@@ -126,12 +126,13 @@ impl Shard {
         // The log has only tombstones there.
         scanned.after.advance(query.range, header.changes_trimmed.min(end));
         let page =
-            crate::blocking::run(move || changes::read_page(&storage.space, &applying, &scanned, end)).await;
+            crate::base::blocking::run(move || changes::read_page(&storage.space, &applying, &scanned, end))
+                .await;
         let mut header = self.header_after_scan(generation).await?;
         let mut page = page.map_err(|error| ReadError::NotFresh(error.to_string()))??;
         if rules.trimmed_through(&header) > query.after.lowest(query.range) {
             let (storage, scanned) = (self.group.state.space(), query.clone());
-            let reading = crate::blocking::run(move || {
+            let reading = crate::base::blocking::run(move || {
                 let after = scanned.after.lowest(scanned.range);
                 let (_, rules) = Rules::load(&storage.space, &header)?.for_read(scanned.range, after);
                 changes::read_reserve(&storage.space, &header, &rules, &scanned, end)

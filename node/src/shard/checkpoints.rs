@@ -2,12 +2,11 @@
 //!
 //! All of it is in memory. A replica that restarts has missed the checkpoint, unless it applies the entry again.
 
+use borough_node_storage::store::PointInTime;
 use borough_proto::wire;
+use borough_state::reshard::seed::Checkpoint;
 use bytes::Bytes;
 use parking_lot::Mutex;
-
-use crate::state::reshard::seed::Checkpoint;
-use crate::store::PointInTime;
 
 /// A checkpoint with the scan of the replica's data at that entry.
 pub(crate) struct Scanned {
@@ -86,12 +85,12 @@ mod tests {
     use std::time::Duration;
 
     use borough_proto::wire::reshard_task::Task;
+    use borough_state::document_key;
+    use borough_state::tests::{command, put, unit};
 
     use super::*;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
-    use crate::state::document_key;
-    use crate::state::tests::{command, put, unit};
 
     #[tokio::test(start_paused = true)]
     async fn a_checkpoint_has_exactly_the_entries_before_it() {

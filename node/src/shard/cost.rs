@@ -9,31 +9,33 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
-use borough_proto::exchange::memory::shown_ops;
+use borough_net::load::memory::shown_ops;
+use borough_node_storage::store::Space as _;
 use borough_proto::limits::{
     BATCH_BYTES_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX,
     PULL_EVENTS_MAX, RETURNED_BYTES_MAX,
 };
-use borough_proto::wire::{self, op::Action, subscription_task::Task};
-use borough_proto::{ClusterMap, CollectionId, ShardId};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::subscription_task::Task;
+use borough_proto::{ClusterMap, CollectionId, ShardId, wire};
+use borough_state::index::Indexes;
+use borough_state::{OpEffort, document_key, idempotency_key};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 
 use super::Shard;
 use super::unapplied::{CALLER_MAX, SHARD_MAX};
-use crate::config::LimitsConfig;
-use crate::state::index::Indexes;
-use crate::state::{OpEffort, document_key, idempotency_key};
-use crate::store::Space as _;
+use crate::base::config::LimitsConfig;
 
 /// For each of an entry's [`items`].
 const ITEM: usize = 2 << 10;
 /// For each byte that is sent, unless [`sent_byte_price`] raises it.
 const SENT_BYTE_MIN: usize = 10;
-/// For each unit of [effort](borough_proto::work::effort).
+/// For each unit of [effort](borough_proto::data::work::effort).
 const EFFORT: usize = 8;
 /// For each byte of a document that a condition tests, which may decode every element of an array.
 const TESTED_BYTE: usize = 40;
@@ -290,12 +292,12 @@ impl Shard {
 mod tests {
     use std::time::Duration;
 
+    use borough_state::tests::{command, delete, merge, planned, put, unit};
     use serde_json::json;
 
     use super::*;
     use crate::shard::tests::Alone;
     use crate::shard::unapplied::CHEAP_MAX;
-    use crate::state::tests::{command, delete, merge, planned, put, unit};
 
     const LARGE_BYTES: usize = 500_000;
 
@@ -343,7 +345,7 @@ mod tests {
 
     #[test]
     fn a_caller_can_log_eight_cascading_deletions_but_only_two_batches_of_them() {
-        let mut shard = crate::state::tests::Shard::default();
+        let mut shard = borough_state::tests::Shard::default();
         let on_delete = wire::reference::OnDelete::Cascade.into();
         let reference = Some(wire::Reference { target: 1, is_target_sorted: true, on_delete });
         let info = wire::IndexInfo { id: 8, collection: 2, reference, round: 1, ..Default::default() };

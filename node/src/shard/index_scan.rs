@@ -4,16 +4,16 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use borough_proto::data::work::Work;
 use borough_proto::wire;
-use borough_proto::work::Work;
+use borough_state::index::{Cursor, Merge, Selector, Watch};
+use borough_state::reshard::Phase;
+use borough_state::txn::Table;
 
 use super::row_cache::{Cached, OnMiss};
 use super::{Shard, ShardReadError, Wait};
+use crate::base::blocking;
 use crate::raft::ReadError;
-use crate::state::index::{Cursor, Merge, Selector, Watch};
-use crate::state::reshard::Phase;
-use crate::state::txn::Table;
-use crate::{blocking, state};
 
 /// Rows that a count reads on the calling thread. Most shards have only a few for it.
 const INLINE_ROWS: usize = 32;
@@ -67,7 +67,7 @@ impl Shard {
             self.machine.counted.lock().insert(scan.collection);
         }
         let (collection, partition) = (scan.collection, scan.partition.clone().filter(|_| scan.size));
-        let range = state::scan_range(&wire::Scan { collection, partition, ..Default::default() });
+        let range = borough_state::scan_range(&wire::Scan { collection, partition, ..Default::default() });
         let holders = |table: &Table| table.holders_in(range.clone());
         let reply = self.read_committed(now_ms, wait, holders, || self.rows(scan, now_ms)).await?;
         self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);

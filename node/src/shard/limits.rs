@@ -16,13 +16,13 @@
 
 use std::sync::Arc;
 
+use borough_proto::cluster::shard_count::limit_factor_min;
 use borough_proto::limits::LIMIT_FACTOR_MAX;
-use borough_proto::shard_count::limit_factor_min;
 use borough_proto::{ClusterMap, wire};
+use borough_state::subscriptions::Queues;
 
 use super::Shard;
-use crate::config::LimitsConfig;
-use crate::state::subscriptions::Queues;
+use crate::base::config::LimitsConfig;
 
 /// The configured limits on change records, multiplied by `limit_factor`.
 fn scaled_change_limits(limits: &LimitsConfig, limit_factor: u32) -> wire::ChangeLimits {
@@ -121,12 +121,12 @@ impl Shard {
 mod tests {
     use std::time::Duration;
 
-    use borough_proto::key;
+    use borough_proto::cluster::key;
+    use borough_state::tests::{command, put, unit};
 
     use super::*;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{command, put, unit};
 
     /// Equal shards, the first with the id 0.
     fn map(shards: u32, started_small: bool) -> ClusterMap {
@@ -187,7 +187,7 @@ mod tests {
     async fn the_limit_factor_falls_only_as_far_as_records_and_backlogs_fit() {
         let limits = LimitsConfig::default();
         let alone = whole(&limits, true).await;
-        let kinds = borough_proto::subscription::TYPES.map(|(_, kind)| kind.into()).into();
+        let kinds = borough_proto::data::subscription::TYPES.map(|(_, kind)| kind.into()).into();
         let info = wire::SubscriptionInfo { id: 3, revision: 3, collection: 1, kinds, ..Default::default() };
         let task = wire::SubscriptionTask {
             subscription: 3,

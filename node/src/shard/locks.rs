@@ -7,14 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::wire::Txn;
+use borough_state::txn::{Event, LockSet, Table};
 use bytes::Bytes;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-
-use crate::fault::defect::{self, Defect};
-use crate::state::txn::{Event, LockSet, Table};
 
 /// Requests that may queue for one document (I8).
 pub const QUEUE_MAX: usize = 1024;

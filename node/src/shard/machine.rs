@@ -5,9 +5,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::costly::in_place;
-use borough_proto::work::effort::INLINE_EFFORT_MAX;
+use borough_net::load::costly::in_place;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::snapshot::{Instance, PointInTime, VersionedSpace};
+use borough_node_storage::store::{Space, StoreError};
+use borough_proto::data::work::effort::INLINE_EFFORT_MAX;
 use borough_proto::{ReplicaId, wire};
+use borough_state::changes::Rules;
+use borough_state::documents::size::Sizes;
+use borough_state::index::Indexes;
+use borough_state::reshard::Phase;
+use borough_state::reshard::seed::Checkpoint;
+use borough_state::subscriptions::Queues;
+use borough_state::txn::Table;
+use borough_state::{Emptied, Header, Memory};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -25,22 +36,11 @@ use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
 use super::waiters::{Concerns, Waiters};
-use crate::blocking::{Adaptive, Scans};
-use crate::cache::Cache;
-use crate::clock::thread_cpu_time;
-use crate::config::buffers::Buffers;
-use crate::fault::defect::{self, Defect};
+use crate::base::blocking::{Adaptive, Scans};
+use crate::base::cache::Cache;
+use crate::base::clock::thread_cpu_time;
+use crate::base::config::buffers::Buffers;
 use crate::raft::{Machine, Reply};
-use crate::state::changes::Rules;
-use crate::state::index::Indexes;
-use crate::state::reshard::Phase;
-use crate::state::reshard::seed::Checkpoint;
-use crate::state::size::Sizes;
-use crate::state::subscriptions::Queues;
-use crate::state::txn::Table;
-use crate::state::{self, Emptied, Header, Memory};
-use crate::store::snapshot::{Instance, PointInTime, VersionedSpace};
-use crate::store::{Space, StoreError};
 
 /// The state machine of one shard replica.
 pub struct ShardMachine {
@@ -81,7 +81,7 @@ pub struct ShardMachine {
     pub(crate) hidden_keys: Mutex<BTreeMap<u32, wire::IndexProgress>>,
     /// The bytes of each collection that has any.
     sizes: Mutex<BTreeMap<u32, u64>>,
-    /// The last result of [`state::size::Uncounted`], or 0 before the first.
+    /// The last result of [`borough_state::documents::size::Uncounted`], or 0 before the first.
     pub(crate) uncounted_bytes: AtomicU64,
     /// Whether the disk was ever full because of this replica, while it did not vote.
     pub(crate) copy_filled_disk: AtomicBool,
@@ -278,7 +278,7 @@ impl Machine for ShardMachine {
     fn load(&self, space: &VersionedSpace) -> Result<(), StoreError> {
         // Its scan is of the space that a snapshot has replaced.
         self.checkpoints.give_up_if(|_, _| true);
-        let header = state::load_header(space)?;
+        let header = borough_state::load_header(space)?;
         let (indexes, table) =
             if header.has_tables { (Indexes::load(space)?, Table::load(space)?) } else { Default::default() };
         let mut memory = self.memory.lock();
@@ -326,7 +326,7 @@ impl Machine for ShardMachine {
     }
 
     fn keys_read_by(&self, command: Bytes) -> Vec<Bytes> {
-        let mut keys = state::keys_read_by(command, &self.indexes.load());
+        let mut keys = borough_state::keys_read_by(command, &self.indexes.load());
         let cached_as = *self.loaded_space.lock();
         keys.retain(|key| cached(&self.cache, cached_as, key).is_none());
         keys
@@ -353,7 +353,8 @@ impl ShardMachine {
         let mut memory = self.memory.lock();
         let view = ApplyView { space, cache: &self.cache, cached_as: *self.cached_as.lock() };
         // Every view is passed as `dyn`, so that apply is compiled only once.
-        let mut apply = state::resume::<dyn state::View>(&view, before, std::mem::take(&mut *memory));
+        let mut apply =
+            borough_state::resume::<dyn borough_state::View>(&view, before, std::mem::take(&mut *memory));
         let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
         let mut checkpoint = None;
         for (index, bytes) in commands {
@@ -362,7 +363,7 @@ impl ShardMachine {
             }
             replies.push(match in_place(bytes.len(), || wire::Command::decode(bytes.clone())) {
                 Ok(command) => {
-                    if !state::txn::releases_locks(&command) {
+                    if !borough_state::txn::releases_locks(&command) {
                         self.last_write.store(*index, Ordering::Release);
                     }
                     checkpoint = Checkpoint::of(*index, &command).filter(|_| effort_max < usize::MAX);
@@ -438,7 +439,7 @@ impl ShardMachine {
         if bodies_dropped > 0 {
             metrics::counter!("borough_idempotency_bodies_dropped_total").increment(bodies_dropped);
         }
-        let state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
+        let borough_state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
         for (reason, count) in [("age", changes_aged), ("size", changes_evicted), ("held", changes_held)] {
             if count > 0 {
                 metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(count);

@@ -10,10 +10,10 @@ use std::sync::{Arc, Weak};
 use arc_swap::ArcSwapOption;
 use borough_proto::ClusterMap;
 use borough_proto::wire::{IndexInfo, IndexState};
+use borough_state::index::{Index, Indexes};
+use borough_state::subscriptions::{Queue, Queues};
 
 use super::ShardMachine;
-use crate::state::index::{Index, Indexes};
-use crate::state::subscriptions::{Queue, Queues};
 
 /// What a replica remembers of the two lists.
 #[derive(Default)]

@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::store::StoreError;
+use borough_node_storage::store::snapshot::VersionedSpace;
 use borough_proto::wire;
+use borough_state::Memory;
+use borough_state::subscriptions::{LockedJobs, Queue, Selection, peek};
 use tokio::time::Instant;
 
 use super::ShardMachine;
-use crate::state::Memory;
-use crate::state::subscriptions::{LockedJobs, Queue, Selection, peek};
-use crate::store::StoreError;
-use crate::store::snapshot::VersionedSpace;
 
 /// After waiting this long for a batch to end, a peek reads the entries itself.
 const BATCH_WAIT_MAX: Duration = Duration::from_millis(50);
@@ -57,13 +57,13 @@ impl ShardMachine {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::subscription::TYPES;
+    use borough_proto::data::subscription::TYPES;
     use borough_proto::wire::subscription_task::Task;
+    use borough_state::tests::put;
 
     use super::*;
     use crate::raft::proposal;
     use crate::shard::tests::Alone;
-    use crate::state::tests::put;
 
     async fn run(alone: &Alone, task: Task) {
         let recording = wire::ChangeTask {

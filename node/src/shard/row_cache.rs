@@ -13,15 +13,15 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
+use borough_node_storage::store::{Batch, KeyRange, Scan, StoreError};
+use borough_state::View;
+use borough_state::index::{Tallies, collection_of, is_row};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
-use crate::cache::Cache;
-use crate::fault::defect::{self, Defect};
-use crate::state::View;
-use crate::state::index::{Tallies, collection_of, is_row};
-use crate::store::snapshot::{Instance, VersionedSpace};
-use crate::store::{Batch, KeyRange, Scan, StoreError};
+use crate::base::cache::Cache;
 
 /// The most bytes of rows in an entry. A longer scan continues in the engine.
 const ROWS_BYTES_MAX: usize = 8 << 10;

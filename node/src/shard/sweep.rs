@@ -15,17 +15,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, GroupId, wire};
+use borough_state::SweepLimits;
+use borough_state::dedup::retention::KeyLimits;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::{Shard, ShardMachine, stamp};
-use crate::clock::{self, now_ms};
+use crate::base::clock::{self, now_ms};
 use crate::raft::proposal;
-use crate::state::dedup::retention::KeyLimits;
-use crate::state::{self, SweepLimits};
-use crate::store::StoreError;
 
 /// How long a round repeats sweeps. The rest of the second is left to requests.
 const REPEAT_MAX: Duration = Duration::from_millis(500);
@@ -59,7 +59,7 @@ pub(crate) async fn unswept(shards: Vec<Shard>, map: Arc<ClusterMap>) -> BTreeSe
     if shards.is_empty() {
         return BTreeSet::new();
     }
-    let finding = crate::blocking::run(move || {
+    let finding = crate::base::blocking::run(move || {
         let deleted = deleted_collections(&map);
         let mut unswept = BTreeSet::new();
         for shard in &shards {
@@ -229,7 +229,7 @@ impl SweepPlanner {
         }
         let first_left = shard.machine.emptied.first_left(&space.space, &self.deleted)?;
         let to_empty = first_left.map(|id| id..id + 1);
-        state::sweep_due(
+        borough_state::sweep_due(
             &space.space,
             &header,
             self.now_ms,
@@ -289,7 +289,7 @@ impl Shard {
     /// Runs `planner` on a thread that may block. Returns `None` if nothing is due or the shard cannot be read.
     async fn plan_sweep(&self, planner: SweepPlanner) -> Option<wire::Sweep> {
         let shard = self.clone();
-        let planned = crate::blocking::run(move || planner.plan(&shard)).await.ok()?;
+        let planned = crate::base::blocking::run(move || planner.plan(&shard)).await.ok()?;
         match planned {
             Ok(sweep) => sweep,
             Err(error) if error.is_dropped() => None,
@@ -303,11 +303,11 @@ impl Shard {
 
 #[cfg(test)]
 mod tests {
+    use borough_state::tests::{put, ttl};
     use futures::FutureExt as _;
 
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{put, ttl};
 
     fn map(collections: &[u32], next_collection: u32) -> ClusterMap {
         let info = |&id: &u32| wire::CollectionInfo { id, name: format!("c{id}"), ..Default::default() };

@@ -5,18 +5,18 @@
 
 use std::time::Duration;
 
+use borough_node_storage::identity::DataDir;
+use borough_node_storage::store::MemoryEngine;
+use borough_node_storage::wal::Driver;
 use borough_proto::{GroupId, NodeId, ReplicaId};
+use borough_state::tests::{command, merge, put, ttl, unit};
 use futures::FutureExt as _;
 
 use super::*;
-use crate::config::EngineKind;
-use crate::identity::DataDir;
+use crate::base::config::EngineKind;
 use crate::node::Node;
 use crate::raft::proposal;
 use crate::raft::tests::growth::config;
-use crate::state::tests::{command, merge, put, ttl, unit};
-use crate::store::MemoryEngine;
-use crate::wal::Driver;
 use crate::{Environment, lifecycle};
 
 /// A node that leads a shard alone, and does nothing by itself.
@@ -33,9 +33,9 @@ impl Alone {
     }
 
     pub async fn on(
-        engine: Arc<dyn crate::store::Engine>,
+        engine: Arc<dyn borough_node_storage::store::Engine>,
         pause: Duration,
-        change: fn(&mut crate::config::Config),
+        change: fn(&mut crate::base::config::Config),
     ) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let environment = Environment {
@@ -139,7 +139,7 @@ async fn a_read_that_began_before_a_time_repair_does_not_undo_it() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     alone.write(1_000, vec![ttl(put("live", "{}"), 50)]).await;
     let keys = [wire::DocumentKey { collection: 1, id: "live".to_owned(), sort: None }];
-    let wrong_ms = crate::clock::now_ms() + 3_600_000;
+    let wrong_ms = crate::base::clock::now_ms() + 3_600_000;
     let read = alone.shard.read(&keys, wrong_ms, Wait::ForOutcomes(Clock::Leader), usize::MAX).await;
     assert!(matches!(read, Err(ShardReadError::Time(_))));
     assert!(alone.shard.machine.header().time_ms < wrong_ms);
@@ -170,7 +170,7 @@ async fn a_closed_collection_is_neither_read_nor_written() {
         ]
     };
     assert_eq!(served().await, [true; 5]);
-    shard.group.propose(proposal(&crate::state::tests::close(1, 2))).await.unwrap();
+    shard.group.propose(proposal(&borough_state::tests::close(1, 2))).await.unwrap();
     assert_eq!(served().await, [false; 5]);
     alone.end().await;
 }
@@ -185,11 +185,11 @@ async fn while_the_engine_is_slow_only_a_query_that_needs_it_moves_to_another_th
         loads.inline(|| tokio::time::advance(Duration::from_millis(1)).now_or_never());
     }
     // From here on, work for another thread becomes a task, which cannot end before this test yields.
-    crate::blocking::run_inline_on_this_thread();
+    crate::base::blocking::run_inline_on_this_thread();
     let selector = |choices| {
         let scan = wire::IndexScan { collection: 1, limit: 10, ..Default::default() };
         let select = wire::Select { choices, rows_max: 100, bytes_max: 1 << 20, ..Default::default() };
-        Arc::new(state::index::Selector::new(scan, select).unwrap())
+        Arc::new(borough_state::index::Selector::new(scan, select).unwrap())
     };
     let (no_range, listing) = (selector(vec![wire::Choice::default()]), selector(Vec::new()));
     assert!(shard.select_with(&no_range, 0, Wait::Never, &[]).now_or_never().unwrap().is_ok());
@@ -201,11 +201,12 @@ async fn while_the_engine_is_slow_only_a_query_that_needs_it_moves_to_another_th
 /// Otherwise a size could read its stored total before a sweep, and the expired documents after it.
 #[test]
 fn a_batch_waits_for_readers_also_in_a_shard_without_indexes() {
+    use borough_node_storage::store::{Engine as _, SpaceId, VersionedSpace};
+
     use crate::raft::Machine as _;
-    use crate::store::{Engine as _, SpaceId, VersionedSpace};
     let id = SpaceId { replica: ReplicaId(1), generation: 0 };
     let space = VersionedSpace::new(MemoryEngine::new().open_space(id).unwrap());
-    let machine = ShardMachine::new(id.replica, Arc::new(crate::cache::Cache::new(1 << 20)));
+    let machine = ShardMachine::new(id.replica, Arc::new(crate::base::cache::Cache::new(1 << 20)));
     let position = (Bytes::from_static(b"a"), Bytes::new());
     std::thread::scope(|scope| {
         let _reading = machine.rows.read();

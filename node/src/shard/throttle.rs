@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 
-/// The [debt](crate::store::Space::compaction_debt) at which the limit begins, and the bytes a second that it then allows.
+/// The [debt](borough_node_storage::store::Space::compaction_debt) at which the limit begins, and the bytes a second that it then allows.
 const DEBT_MIN: f64 = 1.5;
 const RATE_MAX: f64 = (128_u64 << 20) as f64;
 /// The rate halves with each further flushed memtable, so it soon meets what compactions sustain, on any machine.
@@ -85,8 +85,9 @@ impl Throttle {
 
 #[cfg(test)]
 mod tests {
+    use borough_state::tests::{command, put, unit};
+
     use super::*;
-    use crate::state::tests::{command, put, unit};
 
     const LONG: Duration = Duration::from_secs(30);
 

@@ -6,12 +6,12 @@
 use std::ops::Bound;
 use std::sync::atomic::Ordering;
 
+use borough_node_storage::store::{Space, StoreError};
+use borough_state::Visibility;
+use borough_state::index::collection_of;
 use bytes::Bytes;
 
 use super::Shard;
-use crate::state::index::collection_of;
-use crate::state::{self, Visibility};
-use crate::store::{Space, StoreError};
 
 const STEP_DOCUMENTS: usize = 512;
 const STEP_BYTES: usize = 256 << 10;
@@ -25,9 +25,11 @@ pub(crate) struct Pass {
 
 impl Pass {
     fn read(&self, space: &impl Space) -> Result<Vec<(Bytes, Bytes)>, StoreError> {
-        let low = self.after.clone().map_or_else(|| state::collection_range(0).0, Bound::Excluded);
+        let low = self.after.clone().map_or_else(|| borough_state::collection_range(0).0, Bound::Excluded);
         let (mut documents, mut bytes) = (Vec::new(), 0);
-        for document in space.scan((low, state::collection_range(u32::MAX).1), false).take(STEP_DOCUMENTS) {
+        for document in
+            space.scan((low, borough_state::collection_range(u32::MAX).1), false).take(STEP_DOCUMENTS)
+        {
             let (key, record) = document?;
             bytes += key.len() + record.len();
             documents.push((key, record));
@@ -59,8 +61,9 @@ impl Shard {
         for (key, record) in documents {
             pass.bytes += (key.len() + record.len()) as u64;
             let is_open = collection_of(&key).is_some_and(|id| !indexes.closed().contains(id));
-            let is_visible = state::decode_document(&key, &record)
-                .is_ok_and(|document| state::visibility(document.expires_ms, now_ms) == Visibility::Visible);
+            let is_visible = borough_state::decode_document(&key, &record).is_ok_and(|document| {
+                borough_state::visibility(document.expires_ms, now_ms) == Visibility::Visible
+            });
             if is_open && is_visible {
                 machine.cache.warm_between_batches(generation.space.instance(), &key, record);
             }
@@ -75,9 +78,10 @@ impl Shard {
 mod tests {
     use std::time::Duration;
 
+    use borough_state::tests::{close, put, ttl};
+
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{close, put, ttl};
 
     /// Empties the cache, warms it and returns the number of its entries.
     fn warmed(shard: &Shard, now_ms: u64) -> u64 {

@@ -2,20 +2,20 @@
 
 use std::sync::Arc;
 
+use borough_net::exchange::confirm::SHARDS_AT_ONCE_MAX;
+use borough_node_storage::fault::crash;
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::ShardId;
-use borough_proto::exchange::confirm::SHARDS_AT_ONCE_MAX;
 use borough_proto::wire::index_task::Task;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus};
+use borough_state::index::{Index, next_backfill, violations};
+use borough_state::txn;
 use bytes::Bytes;
 use futures::future::{join, join_all, try_join_all};
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
-use crate::fault::crash;
-use crate::fault::defect::{self, Defect};
-use crate::state::index::{Index, next_backfill, violations};
-use crate::state::{self, txn};
 
 /// The usual number of documents in one step. Writes to the shard wait while it is applied.
 pub const STEP_DOCUMENTS: usize = 250;
@@ -229,7 +229,7 @@ pub(crate) async fn reindex(
         return Ok(documents);
     }
     let unit = |key: &Bytes| {
-        let wire::DocumentKey { collection, id, sort } = state::parse_key(key).unwrap_or_default();
+        let wire::DocumentKey { collection, id, sort } = borough_state::parse_key(key).unwrap_or_default();
         let op = wire::Op {
             collection,
             id,

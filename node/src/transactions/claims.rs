@@ -5,16 +5,16 @@
 
 use std::collections::BTreeMap;
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::ShardId;
-use borough_proto::query::row::{claim_owner, claims_of};
-use borough_proto::wire::{self, Claim, Fault, FaultCode, index_task::Task};
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::{self, Claim, Fault, FaultCode};
+use borough_query::index::row::{claim_owner, claims_of};
 use futures::future::try_join_all;
 use tokio::time::Instant;
 
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, shard_of};
-use crate::fault::defect::{self, Defect};
-use crate::state;
 
 /// Documents that are read at once. Each may have a megabyte.
 pub(super) const READS_MAX: usize = 64;
@@ -96,11 +96,13 @@ pub(crate) async fn delete_stale(host: &impl Host, claims: Vec<Claim>) -> Result
 /// When a shard does not answer. The claims stay queued.
 pub async fn clean(host: &impl Host, index: u32, applied: u64) -> Result<bool, Fault> {
     let released =
-        scan(host, move |storage| state::index::released_claims(&storage.space, index, CLEANED_MAX)).await?;
+        scan(host, move |storage| borough_state::index::released_claims(&storage.space, index, CLEANED_MAX))
+            .await?;
     if released.is_empty() {
         return Ok(false);
     }
-    let reads: Vec<_> = released.iter().filter_map(|key| Some(read(host, state::parse_key(key)?))).collect();
+    let reads: Vec<_> =
+        released.iter().filter_map(|key| Some(read(host, borough_state::parse_key(key)?))).collect();
     let claims: Vec<Claim> = try_join_all(reads).await?.into_iter().flatten().collect();
     delete_stale(host, claims).await?;
     let more = released.len() == CLEANED_MAX;

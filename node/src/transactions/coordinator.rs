@@ -8,11 +8,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use borough_proto::exchange::costly::in_place;
+use borough_net::load::costly::in_place;
+use borough_node_storage::fault::crash;
+use borough_proto::ShardId;
+use borough_proto::data::work::effort::REQUEST_PASSES;
 use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
+use borough_proto::text::units;
 use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
-use borough_proto::work::effort::REQUEST_PASSES;
-use borough_proto::{ShardId, units};
+use borough_state::txn::{self, locks_of};
+use borough_state::{Header, View, locked_for};
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message as _;
@@ -22,11 +26,8 @@ use super::participant::{Wait, acquire, contended, merge_locks, quiescing};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
-use crate::fault::crash;
 use crate::shard::locks::{Purpose, Ticket};
 use crate::shard::sealed;
-use crate::state::txn::{self, locks_of};
-use crate::state::{Header, View, locked_for};
 
 /// How long a commit stays acceptable, in the shard's time. Well above the longest deadline.
 pub(crate) const COMMIT_WITHIN_MS: u64 = 120_000;

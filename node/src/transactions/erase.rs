@@ -14,16 +14,18 @@
 
 use std::time::Duration;
 
-use borough_proto::exchange::backup::ERASED_EVERYWHERE;
+use borough_net::exchange::backup::ERASED_EVERYWHERE;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, op::Action, step::Kind};
+use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
+use borough_state::txn::{state_of, step_unit};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Host, Leader, claims};
 use crate::shard::sweep::deleted_collections;
-use crate::state::txn::{state_of, step_unit};
 
 /// A request works for this long, or for a third of its time, and then answers that it is not done.
 const WORK_MAX: Duration = Duration::from_millis(500);

@@ -5,23 +5,25 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::{ForwardError, Why, caller};
-use borough_proto::format::Feature;
-use borough_proto::query::row::Source;
-use borough_proto::subscription::unreadable_time;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, command_reply::Ignored, step::Kind};
+use borough_net::exchange::{ForwardError, Why};
+use borough_net::load::caller;
+use borough_node_storage::store::Space as _;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::subscription::unreadable_time;
+use borough_proto::wire::command_reply::Ignored;
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use borough_proto::{ClusterMap, CollectionId, ShardId};
+use borough_query::index::row::Source;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Entry, Host, participant, reserve, shard_of, unreadable};
-use crate::clock::now_ms;
+use crate::base::clock::now_ms;
 use crate::node::Node;
 use crate::raft::{Generation, ProposeError, Reply, proposal};
 use crate::shard::cost::Estimate;
 use crate::shard::unapplied::Charge;
 use crate::shard::{CLOSED, Shard, ShardMachine, sealed, stamp};
-use crate::state;
-use crate::store::Space as _;
 
 #[cfg(test)]
 mod tests;
@@ -201,7 +203,7 @@ impl Leader {
             // No other node can accept the write until leadership moves.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
         }
-        if state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
+        if borough_state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
             return Err(participant::quiescing());
         }
         // A node time that is in doubt may step far forward, which would expire the new document at once.
@@ -251,8 +253,10 @@ impl Leader {
         };
         let all_lag = || self.shard.group.all_followers_lag();
         // Other shards' writes wait for the locks of a transaction that has been prepared.
-        let ends_transaction =
-            || state::txn::releases_locks(command) || (commits(command) && state::txn::spans_shards(command));
+        let ends_transaction = || {
+            borough_state::txn::releases_locks(command)
+                || (commits(command) && borough_state::txn::spans_shards(command))
+        };
         if all_lag()
             && !ends_transaction()
             && !Box::pin(self.shard.machine.backpressure.admit(command, all_lag, wait_until())).await
@@ -334,14 +338,14 @@ impl Host for Leader {
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
         // First, so that the checks and the stamp are not outdated by the wait.
         let room = self.take_room(command, deadline).await?;
-        let urgent = state::txn::releases_locks(command);
+        let urgent = borough_state::txn::releases_locks(command);
         let map = self.map();
         let cascades = self.cascades_of(command, &map)?;
         if !urgent {
             self.admit(command, &cascades)?;
         }
         stamp(command, &map, now_ms());
-        command.quotas = crate::quotas::of_command(&self.node, &map, self.id(), command);
+        command.quotas = crate::node::quotas::of_command(&self.node, &map, self.id(), command);
         command.rules = rules_of(&map, command, &cascades);
         // A coordinator gives what its earlier entries have left.
         let budget = self.work_max().filter(|_| command.units.iter().any(|unit| !unit.ops.is_empty()));
@@ -471,11 +475,11 @@ impl Drop for ProposedBytes {
 /// Refuses a new session beyond the limit, because apply cannot refuse an entry (I8).
 fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
     let Some(session) = &command.session else { return Ok(()) };
-    let sessions_max = state::SESSIONS_MAX * shard.machine.limit_factor();
+    let sessions_max = borough_state::SESSIONS_MAX * shard.machine.limit_factor();
     if shard.machine.header().sessions < sessions_max {
         return Ok(());
     }
-    match state::has_session(&shard.group.state.space().space, session.id) {
+    match borough_state::has_session(&shard.group.state.space().space, session.id) {
         Ok(true) => Ok(()),
         Ok(false) => {
             let mut fault = Fault::new(
@@ -491,13 +495,13 @@ fn admit_session(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
 
 /// Refuses a command whose outcome would be too large to store, for the same reason.
 fn admit_outcome(shard: &Shard, command: &wire::Command) -> Result<(), Fault> {
-    match state::outcome_fits(&shard.group.state.space().space, command) {
+    match borough_state::outcome_fits(&shard.group.state.space().space, command) {
         Ok(true) => Ok(()),
         Ok(false) => Err(Fault::new(
             FaultCode::Invalid,
             format!(
                 "the patched documents exceed {} bytes in total: patch fewer in one request",
-                state::OUTCOME_BYTES_MAX
+                borough_state::OUTCOME_BYTES_MAX
             ),
         )),
         Err(error) => Err(unreadable(&error)),

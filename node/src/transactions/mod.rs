@@ -7,11 +7,13 @@ pub mod backfill;
 pub mod claims;
 mod coordinator;
 pub(crate) mod erase;
+pub(crate) mod idempotency;
 mod leader;
 pub mod participant;
 mod plan;
 pub mod recovery;
 mod reserve;
+pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;
 pub mod verify;
@@ -27,9 +29,10 @@ pub(crate) use coordinator::COMMIT_WITHIN_MS;
 pub use coordinator::write;
 pub use leader::{Leader, fault_code};
 
+use borough_node_storage::store::StoreError;
+
 use crate::raft::Generation;
 use crate::shard::ShardMachine;
-use crate::store::StoreError;
 
 /// The deadline of work that no caller waits for.
 const BACKGROUND_MAX: Duration = Duration::from_secs(10);
@@ -52,7 +55,6 @@ pub trait Host: Clone + Send + Sync + 'static {
     fn now_ms(&self) -> u64;
 
     /// The budget of one request in this shard. `None` is unlimited.
-    #[doc(hidden)]
     fn work_max(&self) -> Option<u64> {
         None
     }
@@ -129,7 +131,7 @@ pub(crate) async fn scan<T: Send + 'static>(
     read: impl FnOnce(&Generation) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Fault> {
     let storage = host.storage();
-    let result = crate::blocking::run(move || read(&storage)).await;
+    let result = crate::base::blocking::run(move || read(&storage)).await;
     result
         .map_err(|error| Fault::new(FaultCode::ShuttingDown, error.to_string()))?
         .map_err(|error| unreadable(&error))

@@ -2,18 +2,19 @@
 
 use std::time::Duration;
 
+use borough_net::load::costly::in_place;
 use borough_proto::NodeId;
-use borough_proto::exchange::costly::in_place;
-use borough_proto::http_api::TIME_AHEAD_MS_MAX;
+use borough_proto::data::work::effort::REQUEST_PASSES;
+use borough_proto::rest::http_api::TIME_AHEAD_MS_MAX;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, Fault, FaultCode, step::Kind};
-use borough_proto::work::effort::REQUEST_PASSES;
+use borough_proto::wire::{self, Fault, FaultCode};
+use borough_state::txn::{self, LockSet, in_state, locks_of};
 use prost::Message as _;
 use tokio::time::Instant;
 
 use super::{Entry, Host};
 use crate::shard::locks::{Purpose, QUEUE_MAX, Ticket};
-use crate::state::txn::{self, LockSet, in_state, locks_of};
 
 /// The longest wait for locks. It ends before the sender suspects this node, so the outcome stays known.
 const WAIT_MAX: Duration = Duration::from_secs(1);
@@ -201,7 +202,7 @@ fn answer_from_memory(host: &impl Host, unit: &wire::Unit) -> Result<Option<wire
         // A close is proposed even if it changes nothing, which proves that the node with this map leads.
         Some((_, Kind::Resolve(_) | Kind::CloseDeleted(_))) => Ok(None),
         Some((_, Kind::RepairTime(step)))
-            if step.time_ms.abs_diff(crate::clock::now_ms()) > TIME_AHEAD_MS_MAX =>
+            if step.time_ms.abs_diff(crate::base::clock::now_ms()) > TIME_AHEAD_MS_MAX =>
         {
             Err(Fault::new(FaultCode::NotFresh, "this node's time differs from the repair's"))
         }

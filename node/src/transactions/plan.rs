@@ -5,17 +5,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::query::row::{Source, claims_of};
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::value_change::Kind as Change;
-use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange, op::Action, step::Kind};
+use borough_proto::wire::{self, Claim, DocumentKey, OpStatus, Txn, ValueChange};
 use borough_proto::{ClusterMap, ShardId};
+use borough_query::index::row::{Source, claims_of};
+use borough_state::txn::{self, covers, find_refusal, state_of};
+use borough_state::{excess_returns, refused_at, status};
 use bytes::Bytes;
 
 use super::shard_of;
-use crate::fault::defect::{self, Defect};
-use crate::state::txn::{self, covers, find_refusal, state_of};
-use crate::state::{excess_returns, refused_at, status};
 
 /// One unit of a caller's command.
 pub(super) struct Transaction {

@@ -6,17 +6,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use borough_node_storage::fault::crash;
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::ShardId;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
-use borough_proto::wire::{self, Fault, Txn, step::Kind};
+use borough_proto::wire::{self, Fault, Txn};
+use borough_state::UNITS_MAX;
+use borough_state::txn::{Decision, Prepared, in_state, state_of, step_unit};
 use futures::future::join_all;
 
 use super::participant::propose_steps;
 use super::{Host, background_deadline};
-use crate::fault::defect::{self, Defect};
-use crate::fault::{crash, planted};
-use crate::state::UNITS_MAX;
-use crate::state::txn::{Decision, Prepared, in_state, state_of, step_unit};
+use crate::base::fault::planted;
 
 /// The outcome of one prepare.
 pub(super) struct Resolution {

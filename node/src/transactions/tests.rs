@@ -11,7 +11,8 @@ mod invariants;
 mod oracle;
 mod workload;
 
-use crate::fault::defect::{Defect, PLANTED};
+use borough_node_storage::fault::defect::{Defect, PLANTED};
+
 use workload::{Faults, run};
 
 fn check_seeds(seeds: std::ops::Range<u64>, faults: Faults) {

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::replicas::ShardIndexCheck;
+use borough_proto::cluster::replicas::ShardIndexCheck;
 use borough_proto::wire::{self, Claim, Fault};
 use borough_proto::{ClusterMap, CollectionId};
+use borough_state::index::audit::{Audit, Link};
+use borough_state::parse_key;
 use futures::future::try_join_all;
 
 use super::claims::{self, READS_MAX, holder_version};
 use super::{Host, Leader, background_deadline, scan};
-use crate::state::index::audit::{Audit, Link};
-use crate::state::parse_key;
 
 const CHUNK_BYTES: usize = 256 << 10;
 

@@ -19,8 +19,11 @@ use std::collections::BTreeSet;
 use std::mem::{replace, take};
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::wire::{self, command_reply::Ignored};
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{Batch, StoreError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire;
+use borough_proto::wire::command_reply::Ignored;
 use bytes::Bytes;
 use prost::Message;
 
@@ -31,10 +34,8 @@ use self::refusal::Stop;
 use crate::changes::Rules;
 use crate::dedup::KeyUse;
 use crate::dedup::sessions::Lookup;
-use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
 use crate::reshard::Phase;
-use crate::store::{Batch, StoreError};
 use crate::subscriptions::{Queues, Windows};
 use crate::txn::{self, Event};
 use crate::{Header, Swept, View, keys, planted};
@@ -57,19 +58,15 @@ pub struct Memory {
     /// `None` in the default, which the node makes for each batch and which must therefore not allocate.
     shard: Option<ShardState>,
     /// How many documents the last batch has removed from idempotency records to make room.
-    #[doc(hidden)]
     pub bodies_dropped: u64,
     /// How many expired documents the last batch has removed.
-    #[doc(hidden)]
     pub expired: u64,
     /// The collections for which the last batch may have recorded changes.
-    #[doc(hidden)]
     pub recorded: BTreeSet<u32>,
 }
 
 impl Memory {
     /// An empty memory that keeps up to `others_max` full windows of queues besides the one in use.
-    #[doc(hidden)]
     pub fn with_other_windows(others_max: usize) -> Self {
         let shard = ShardState { windows: Windows::new(others_max), ..ShardState::default() };
         Self { shard: Some(shard), ..Self::default() }
@@ -84,7 +81,6 @@ impl Memory {
     }
 
     /// The collections that the last batch has changed, with their sizes.
-    #[doc(hidden)]
     pub fn resized(&self) -> impl Iterator<Item = (u32, u64)> {
         self.shard.iter().flat_map(|shard| shard.sizes.changed())
     }
@@ -98,7 +94,6 @@ impl Memory {
     }
 
     /// Whether a peek found all of the subscription's oldest events leased or waiting, and none of them has left since.
-    #[doc(hidden)]
     pub fn is_stalled(&self, subscription: u64) -> bool {
         self.shard.as_ref().is_some_and(|shard| shard.windows.is_stalled(subscription))
     }

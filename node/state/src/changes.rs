@@ -14,23 +14,23 @@ mod time_repair;
 
 use std::ops::Bound;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord, OpStatus};
 use bytes::Bytes;
 use prost::Message;
 
 pub(crate) use history::count_seeded;
 pub use read::{Query, Unreadable, oldest, read_page, scan};
-#[doc(hidden)]
 pub use reserve::read_reserve;
 pub use retention::{holds, is_trim_due, size_after};
 pub use rules::{Rule, Rules};
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{KeyRange, StoreError};
+
 use crate::apply::{Apply, bytes_u64};
 use crate::documents::record::{CLAIM, Record};
-use crate::fault::defect::{self, Defect};
 use crate::revive::Shift;
-use crate::store::{KeyRange, StoreError};
 use crate::{View, damaged, keys};
 
 /// A document before and after a change. `old` may have expired, and has no body in an erasure.

@@ -12,12 +12,13 @@ pub(crate) mod sessions;
 #[cfg(test)]
 mod tests;
 
-use borough_proto::age::is_future;
-use borough_proto::format::Feature;
-use borough_proto::idempotency::{self, CLAIM};
-use borough_proto::key::hash_id;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::idempotency::{self, CLAIM};
+use borough_proto::text::age::is_future;
 use borough_proto::wire::{self, OpStatus};
-use borough_proto::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
+use borough_query::writes::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
 use bytes::Bytes;
 use prost::Message;
 
@@ -25,7 +26,6 @@ use self::restored::Undone;
 use super::apply::{Apply, bytes_u64, subtract};
 use super::{UNITS_MAX, View, damaged, keys, status};
 use crate::revive::Shift;
-use crate::store::StoreError;
 
 /// The value stored under an idempotency key.
 #[derive(Clone, PartialEq, Message)]

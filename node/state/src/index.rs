@@ -20,23 +20,19 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use query::Cursor;
-#[doc(hidden)]
 pub use query::Watch;
 pub(crate) use references::{Cascaded, Notes};
-#[doc(hidden)]
 pub use references::{HiddenSearch, Survey};
 pub(crate) use rows::owner_of_row;
-#[doc(hidden)]
 pub use select::{Merge, Selector};
-#[doc(hidden)]
 pub use tally::Tallies;
-#[doc(hidden)]
 pub use tasks::with_released_claims;
 pub use tasks::{next_backfill, progress, released_claims, violations};
 
+use borough_node_storage::store::StoreError;
+
 use self::table::Table;
 use crate::maintenance::closed::Closed;
-use crate::store::StoreError;
 use crate::{View, damaged, keys, load_all};
 
 /// One shard's state of an index.
@@ -122,7 +118,6 @@ impl Indexes {
     }
 
     /// The index with this id, even if it is dropped.
-    #[doc(hidden)]
     pub fn by_id(&self, id: u32) -> Option<&Arc<Index>> {
         self.by_collection.get(*self.owners.get(id, 0)?, id)
     }
@@ -133,7 +128,6 @@ impl Indexes {
     }
 
     /// Whether it also has the rows of every document, which a reference that lists orphans may not.
-    #[doc(hidden)]
     pub fn has_all_rows(&self, collection: u32, id: u32) -> bool {
         self.get(collection, id).is_some_and(|index| index.is_complete() && index.violations == 0)
     }
@@ -144,19 +138,16 @@ impl Indexes {
         self.by_id(id).map(Arc::as_ref).filter(is_open)
     }
 
-    #[doc(hidden)]
     pub fn closed(&self) -> &Closed {
         &self.closed
     }
 
     /// The latest revision of any reference.
-    #[doc(hidden)]
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
     /// Whether the shard has yet to define `info`, or this revision of it.
-    #[doc(hidden)]
     pub fn lacks(&self, info: &wire::IndexInfo) -> bool {
         self.get(info.collection, info.id).is_none_or(|own| own.info.revision < info.revision)
             && !self.closed.contains(info.id)
@@ -198,13 +189,11 @@ impl Indexes {
 }
 
 /// Whether this storage key is that of an index row.
-#[doc(hidden)]
 pub fn is_row(key: &[u8]) -> bool {
     key.first() == Some(&keys::ROW)
 }
 
 /// The id of the collection or index, if this is the storage key of a document or claim, or a long enough prefix of one.
-#[doc(hidden)]
 pub fn collection_of(key: &[u8]) -> Option<u32> {
     keys::parse_collection(key)
 }

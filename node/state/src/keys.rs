@@ -6,11 +6,10 @@
 
 use std::ops::Bound;
 
-use borough_proto::key::hash_id;
+use borough_node_storage::store::KeyRange;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire;
 use bytes::{BufMut, Bytes, BytesMut};
-
-use crate::store::KeyRange;
 
 pub(super) const DOCUMENT: u8 = b'd';
 pub(super) const EXPIRY: u8 = b'x';

@@ -42,13 +42,12 @@
 mod apply;
 pub mod changes;
 pub mod dedup;
-mod documents;
+pub mod documents;
 pub mod index;
 mod keys;
-mod maintenance;
+pub mod maintenance;
 mod planted;
 pub mod reshard;
-#[doc(hidden)]
 pub mod revive;
 pub mod subscriptions;
 #[cfg(any(test, feature = "testing"))]
@@ -56,40 +55,26 @@ pub mod subscriptions;
 pub mod tests;
 pub mod txn;
 
-use borough_proto::format::Feature;
-use borough_storage::{fault, store};
+use borough_node_storage::store::{KeyRange, Scan, Space, StoreError};
+use borough_proto::cluster::format::Feature;
 use bytes::Bytes;
 use prost::Message;
 
-use crate::store::{KeyRange, Scan, Space, StoreError};
-
-#[doc(hidden)]
 pub use apply::effort::OpEffort;
-#[doc(hidden)]
 pub use apply::outcome::excess_returns;
 pub use apply::outcome::{OUTCOME_BYTES_MAX, outcome_fits};
-#[doc(hidden)]
 pub use apply::reads::keys_read_by;
 pub use apply::validate::{OPS_MAX, UNITS_MAX, validate};
 pub use apply::{Applied, Apply, Memory, begin, resume};
 pub use dedup::sessions::recorded_reply;
-#[doc(hidden)]
 pub use documents::delete_all::locked_for;
 pub use documents::operation::{refused_at, status};
 pub use documents::read::{Page, page, read, scan, scan_range};
 pub use documents::record::{CLAIM, Visibility, decode_document, visibility};
-#[doc(hidden)]
-pub use documents::size;
-pub use documents::{copy, install};
-#[doc(hidden)]
 pub use keys::idempotency as idempotency_key;
 pub use keys::{collection_range, document_key, is_memory_of_requests, parse_key, stored_key};
-#[doc(hidden)]
 pub use maintenance::emptied::Emptied;
 pub use maintenance::expire::{SweepLimits, Swept, collections_held, sweep_due};
-#[doc(hidden)]
-pub use maintenance::leftovers;
-#[doc(hidden)]
 pub use maintenance::user_data::holds_user_data;
 
 /// How far a session's sequence numbers may run ahead of its watermark. The outcome of an older command is dropped
@@ -213,7 +198,6 @@ pub struct Header {
 }
 
 /// The last slot of a log entry. Leaders keep the changes of one entry far below it.
-#[doc(hidden)]
 pub const SLOT_MAX: usize = 0xffff;
 
 impl Header {
@@ -233,13 +217,11 @@ impl Header {
     }
 
     /// Whether a time repair has begun since `command` was planned by the shard's time.
-    #[doc(hidden)]
     pub fn outdates(&self, command: &borough_proto::wire::Command) -> bool {
         command.known_repair.is_some_and(|known| known < self.repair)
     }
 
     /// The operation of the last time repair, once it is finished.
-    #[doc(hidden)]
     pub fn repaired(&self) -> u64 {
         if self.repairing { 0 } else { self.repair }
     }

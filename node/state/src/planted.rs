@@ -1,8 +1,7 @@
 //! The planted defects that need more than a condition.
 
+use borough_node_storage::fault::defect::{Defect, has};
 use borough_proto::wire;
-
-use crate::fault::defect::{Defect, has};
 
 /// The change records of a unit that wrongly survive its rollback.
 pub fn leaked_records<E>(

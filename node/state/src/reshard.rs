@@ -5,17 +5,17 @@
 //! at last inherits the time, positions and rules of its sources. In a local split it starts from a [`seed`].
 
 mod lookahead;
-#[doc(hidden)]
 pub mod seed;
 pub mod source;
 pub mod target;
 #[cfg(test)]
 mod tests;
 
-use borough_proto::wire::{self, reshard_task::Task};
+use borough_node_storage::store::StoreError;
+use borough_proto::wire;
+use borough_proto::wire::reshard_task::Task;
 
 use super::{Apply, Header, View, changes, keys, subscriptions};
-use crate::store::StoreError;
 
 /// A shard's part in the split or merge [`Header::reshard`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]

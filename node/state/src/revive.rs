@@ -5,14 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use borough_proto::wire::{self, OpStatus, step::Kind, subscription_task::Task};
+use borough_node_storage::store::{Batch, Space, StoreError};
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::subscription_task::Task;
+use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 
 use crate::apply::begin_trial;
 use crate::documents::record::Record;
 use crate::index::Index;
 use crate::reshard::Phase;
-use crate::store::{Batch, Space, StoreError};
 use crate::{Applied, Apply, Header, Memory, SLOT_MAX, begin, keys, load_header, resume};
 
 /// How many records of sessions one batch removes.
@@ -238,11 +240,11 @@ impl<'a> Seed<'a> {
 
 #[cfg(test)]
 mod tests {
+    use borough_node_storage::store::{Engine as _, MemoryEngine, SpaceId};
     use borough_proto::ReplicaId;
 
     use super::*;
     use crate::changes::{Rules, oldest};
-    use crate::store::{Engine as _, MemoryEngine, SpaceId};
     use crate::tests::{command, given, put, unit};
     use crate::txn::step_unit;
 

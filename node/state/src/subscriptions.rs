@@ -26,21 +26,21 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::subscription::{event_number, position_of};
-use borough_proto::wire::{self, subscription_task::Task};
+use borough_proto::data::subscription::{event_number, position_of};
+use borough_proto::wire;
+use borough_proto::wire::subscription_task::Task;
 use bytes::Bytes;
 use prost::Message;
 
-#[doc(hidden)]
 pub use backlog::queued_bytes;
-#[doc(hidden)]
 pub use delivery::LockedJobs;
 pub use select::{Selection, peek};
 pub(crate) use window::Windows;
 
+use borough_node_storage::store::{KeyRange, StoreError};
+
 use super::apply::subtract;
 use super::{Apply, View, changes, damaged, keys};
-use crate::store::{KeyRange, StoreError};
 
 /// Only this many of a queue's oldest entries can be leased, times the shard's limit factor. It also bounds the work
 /// of one log entry.
@@ -143,7 +143,6 @@ impl Queue {
     }
 
     /// How many events cannot be leased until older ones have left.
-    #[doc(hidden)]
     pub fn held_back(&self) -> u64 {
         self.events.saturating_sub(self.window() as u64)
     }

@@ -22,9 +22,10 @@ pub(super) use claims::drop_superseded;
 pub use commit::{Rehearsal, find_refusal};
 pub use table::{Decision, Event, Prepared, Table};
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+
 use super::{Apply, OPS_MAX, View, keys, status};
-use crate::fault::defect::{self, Defect};
-use crate::store::StoreError;
 
 /// Storage keys of documents, each with whether it is written. Locks on the others are shared.
 pub type LockSet = BTreeMap<Bytes, bool>;

@@ -6,9 +6,9 @@
 use std::error::Error;
 use std::time::Instant;
 
-use borough_proto::query::Projection;
+use borough_proto::data::work::BUDGET_DEFAULT;
 use borough_proto::wire;
-use borough_proto::work::BUDGET_DEFAULT;
+use borough_query::Projection;
 use borough_state::tests::{Shard, budgeted, define, planned, put, unit};
 use serde_json::{Map, Value, json};
 

@@ -15,7 +15,6 @@ pub enum EngineKind {
     Fjall,
 }
 
-#[doc(hidden)]
 impl EngineKind {
     pub const ALL: [Self; 2] = [Self::Sled, Self::Fjall];
 
@@ -66,7 +65,6 @@ impl Default for LogConfig {
 }
 
 /// The sizes of fjall's write path, which follow the machine.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FjallSizes {
     /// A memtable of this size is flushed. Most are flushed sooner, so that the log can be purged.
@@ -93,7 +91,6 @@ impl FjallSizes {
 }
 
 /// Validates a setting that is a duration.
-#[doc(hidden)]
 pub fn at_least<const MILLIS: u64>(duration: &Duration, (): &()) -> garde::Result {
     let min = Duration::from_millis(MILLIS);
     if *duration < min { Err(garde::Error::new(format!("must be at least {min:?}"))) } else { Ok(()) }

@@ -15,7 +15,6 @@ pub fn free_bytes(path: &Path) -> nix::Result<u64> {
 }
 
 /// The size of the file system of `path`.
-#[doc(hidden)]
 pub fn volume_bytes(path: &Path) -> nix::Result<u64> {
     nix::sys::statvfs::statvfs(path).map(|stat| bytes(stat.blocks(), stat.fragment_size()))
 }

@@ -33,17 +33,13 @@ use borough_proto::{NodeId, wire};
 use serde::{Deserialize, Serialize};
 
 use crate::keeper::Keeper;
-#[doc(hidden)]
 pub use crate::keeper::LOCK;
 
 /// The new node must join first: the old one cannot be removed while no other can take its replicas.
-#[doc(hidden)]
 pub const REPLACE_NODE: &str = "replace the node: if `borough doctor` shows that every shard has a quorum \
     without it, start it with an empty directory, and once it has joined under a new id, run \
     `borough cluster remove ID` with its old id. Keep the old directory until then";
-#[doc(hidden)]
 pub const LOG_DIR: &str = "log";
-#[doc(hidden)]
 pub const ENGINE_DIR: &str = "engine";
 const IDENTITY: &str = "identity.json";
 const INCARNATION: &str = "incarnation";
@@ -70,7 +66,6 @@ pub fn peek(path: &Path) -> Option<Identity> {
 }
 
 /// Whether the directory at `path` has been given an identity, even if that is damaged now.
-#[doc(hidden)]
 pub fn exists(path: &Path) -> bool {
     path.join(IDENTITY).exists()
 }
@@ -184,10 +179,9 @@ impl DataDir {
     ///
     /// # Errors
     /// [`DataDirError`] when it cannot be written.
-    #[doc(hidden)]
     pub fn use_invitation(&mut self, invitation: &str) -> Result<(), DataDirError> {
         if self.identity()?.is_none()
-            && borough_proto::membership::invitation_of(&self.incarnation) != Some(invitation)
+            && borough_proto::cluster::membership::invitation_of(&self.incarnation) != Some(invitation)
         {
             let made = format!("{invitation}/{}", uuid::Uuid::new_v4());
             self.write(INCARNATION, made.as_bytes())?;
@@ -200,7 +194,6 @@ impl DataDir {
         &self.path
     }
 
-    #[doc(hidden)]
     pub fn keeper(&self) -> &Arc<Keeper> {
         &self.lock.0
     }

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use borough_proto::diagnostics::LostFiles;
+use borough_proto::health::diagnostics::LostFiles;
 use parking_lot::Mutex;
 
 /// Counts the damaged replicas and the losses of files that this process has found.
@@ -103,7 +103,6 @@ impl Keeper {
     }
 
     /// Deletes a small file for good.
-    #[doc(hidden)]
     pub fn remove(&self, path: &Path) -> io::Result<()> {
         self.small.lock().remove(path);
         fs::remove_file(path)

@@ -9,10 +9,8 @@ pub mod disk;
 #[doc(hidden)]
 pub mod fault;
 pub mod identity;
-#[doc(hidden)]
 pub mod keeper;
 pub mod migrate;
-#[doc(hidden)]
 pub mod pause;
 pub mod store;
 pub mod wal;

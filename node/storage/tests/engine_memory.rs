@@ -4,8 +4,8 @@ use std::error::Error;
 use std::path::Path;
 use std::sync::Arc;
 
+use borough_node_storage::store::{Batch, Engine, SledEngine, Space, SpaceId};
 use borough_proto::ReplicaId;
-use borough_storage::store::{Batch, Engine, SledEngine, Space, SpaceId};
 use bytes::Bytes;
 
 const SPACES: u64 = 4;

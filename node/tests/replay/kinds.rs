@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, OpStatus};
 
 use crate::log::Outcome;

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use borough_node::placement::catalog;
-use borough_node::state::{self, Memory, View};
-use borough_node::store::{KeyRange, Scan, StoreError};
+use borough_node_storage::store::{KeyRange, Scan, StoreError};
+use borough_placement::catalog;
 use borough_proto::wire;
 use borough_proto::wire::catalog_command::Change;
+use borough_state::{Memory, View};
 use bytes::Bytes;
 use prost::Message;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -112,8 +112,11 @@ impl Log {
         let (mut shard, mut memory) = (Records::default(), Memory::default());
         let apply = |entry: &Entry| {
             let command = wire::Command::decode(entry.command.clone()).unwrap();
-            let mut apply =
-                state::resume(&shard, state::load_header(&shard).unwrap(), std::mem::take(&mut memory));
+            let mut apply = borough_state::resume(
+                &shard,
+                borough_state::load_header(&shard).unwrap(),
+                std::mem::take(&mut memory),
+            );
             let reply = apply.apply(entry.index, &command).unwrap();
             let applied = apply.finish();
             memory = applied.memory;

@@ -13,12 +13,13 @@ mod written;
 
 use std::collections::BTreeSet;
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::wire::hint::Code;
 use bytes::Bytes;
+use prost::Message as _;
+
 use kinds::Kinds;
 use log::{Applied, Log, Outcome};
-use prost::Message as _;
 
 /// The newest format may have no logs until it is released.
 fn recorded_formats() -> impl Iterator<Item = u32> {

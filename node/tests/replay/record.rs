@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use borough_proto::{format, wire};
+use borough_proto::cluster::format;
+use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 

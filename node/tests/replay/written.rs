@@ -1,11 +1,11 @@
 //! Logs for the kinds of commands and refusals that only tests of whole clusters reach, which note no entries.
 
+use borough_proto::cluster::format;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_task::Task;
-use borough_proto::wire::{backup_change, reshard_change, security_change, step, subscription_change};
-use borough_proto::{format, wire};
+use borough_proto::wire::{self, backup_change, reshard_change, security_change, step, subscription_change};
 use bytes::Bytes;
 use prost::Message;
 

@@ -4,8 +4,9 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use super::key::{hash_id, ranges};
-use super::wire::{self, OpStatus, data_reply, data_request, op::Action};
+use borough_proto::cluster::key::{hash_id, ranges};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, OpStatus, data_reply, data_request};
 
 /// Collection, hash, id and sort key: the order of scans.
 type Key = (u32, u64, String, Option<String>);

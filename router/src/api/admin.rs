@@ -16,13 +16,14 @@ use std::num::NonZeroU64;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::headers::MERGE_PATCH;
-use borough_proto::http_api::{Collection, CollectionPatch, parse_ttl, valid_collection_name};
+use borough_proto::cluster::{format, unconfirmed};
+use borough_proto::data::positions::HashRange;
 use borough_proto::limits::{COLLECTION_NAME_BYTES_MAX, DOCUMENT_BYTES_MAX, RULE_CHANGES_MAX, RULES_MAX};
-use borough_proto::positions::HashRange;
-use borough_proto::query::rules::{define_in, validate_rules_for};
-use borough_proto::{ClusterMap, format, unconfirmed, wire};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::headers::MERGE_PATCH;
+use borough_proto::rest::http_api::{Collection, CollectionPatch, parse_ttl, valid_collection_name};
+use borough_proto::{ClusterMap, wire};
+use borough_query::language::rules::{define_in, validate_rules_for};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
 

@@ -2,23 +2,27 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::Body;
+use borough_net::load::caller;
+use borough_net::load::costly::check_request;
+use borough_net::load::memory::{self, Allowance};
 use borough_proto::ClusterMap;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::caller;
-use borough_proto::exchange::costly::check_request;
-use borough_proto::exchange::memory::{self, Allowance};
-use borough_proto::http_api::{headers as names, valid_collection_name};
-use borough_proto::idempotency::Key;
-use borough_proto::session::Session;
+use borough_proto::ShardId;
+use borough_proto::cluster::format;
+use borough_proto::data::idempotency::Key;
+use borough_proto::data::session::Session;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{headers as names, valid_collection_name};
 use borough_proto::wire::{CollectionInfo, Freshness, Idempotency};
-use borough_proto::write::{self, status::Named};
-pub use borough_proto::write::{check_sort, shard_of};
-use borough_proto::{ShardId, error::Outcome, format};
+use borough_query::writes::write;
+use borough_query::writes::write::status::Named;
+pub use borough_query::writes::write::{check_sort, shard_of};
 use bytes::Bytes;
 use http::request::Parts;
 use serde::de::DeserializeOwned;

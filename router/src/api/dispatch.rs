@@ -2,17 +2,19 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use http::Method;
 
-use super::admin::{definitions, diagnostics, health, indexes, markers, operations, references, tokens};
+use super::admin::{
+    self, definitions, diagnostics, health, indexes, markers, operations, references, tokens,
+};
 use super::call::{Call, check_sort};
 use super::preconditions::{check_batch, check_post, check_unversioned};
-use super::query::{list, search};
+use super::query::{self, list, search};
 use super::read::{batch_get, document};
 use super::watch::watcher::Subject;
-use super::write::{batch_write, delete_all, transact};
-use super::{admin, query, subscriptions, unused_body, watch, write};
+use super::write::{self, batch_write, delete_all, transact};
+use super::{subscriptions, unused_body, watch};
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
 use crate::http::refusal::Refusal;

@@ -7,7 +7,7 @@
 //! catalog would make the replicas of old and new releases apply an entry differently (I5).
 
 use axum::response::Response;
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, StatusCode};
 

@@ -5,12 +5,12 @@ pub mod page_token;
 pub mod search;
 
 use axum::response::Response;
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::exchange::reader::{ReadContext, Reader, Selected};
-use borough_proto::exchange::{Answer, ForwardError, Why};
-use borough_proto::query::search::UrlQuery;
+use borough_net::exchange::{Answer, ForwardError, Why};
+use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
+use borough_query::planner::search::UrlQuery;
+use borough_reader::{ReadContext, Reader, Selected};
 use http::StatusCode;
 
 use self::list::Page;

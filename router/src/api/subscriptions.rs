@@ -3,15 +3,15 @@
 mod admin;
 mod leases;
 mod pull;
-mod redrive;
+pub(crate) mod redrive;
 
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::ForwardError;
-use borough_proto::http_api::parse_ttl;
+use borough_net::exchange::ForwardError;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::parse_ttl;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
 use borough_proto::{CollectionId, ShardId};
 use serde::de::DeserializeOwned;

@@ -4,10 +4,10 @@
 use std::fmt;
 
 use axum::body::{Body, HttpBody as _};
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::costly::check_request;
+use borough_net::load::costly::check_request;
 use borough_proto::limits::BATCH_BYTES_MAX;
-use borough_proto::query::Expression;
+use borough_proto::rest::error::ProblemType;
+use borough_query::Expression;
 use http::Method;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
@@ -36,7 +36,7 @@ pub async fn check(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> Res
 }
 
 fn first_that_matters(text: &[u8], is_read: bool) -> Option<String> {
-    let text = borough_proto::encoding::without_mark(text);
+    let text = borough_proto::text::encoding::without_mark(text);
     let mut members = Members { is_read, found: None };
     // A condition also counts if a syntax error follows it, as in `{"if":"a = 1",}`.
     let _malformed = serde_json::Deserializer::from_slice(text).deserialize_map(&mut members);

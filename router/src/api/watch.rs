@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::{self, Allowance};
-use borough_proto::http_api::headers;
+use borough_net::load::memory::{self, Allowance};
 use borough_proto::limits::PAGE_SIZE_MAX;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::headers;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use http::header::{CACHE_CONTROL, CONTENT_TYPE};

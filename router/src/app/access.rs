@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::error::ProblemType;
-use borough_proto::listen::lobby::Seat;
+use borough_net::listen::lobby::Seat;
+use borough_proto::rest::error::ProblemType;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use tokio::time::Instant;
@@ -117,7 +117,7 @@ impl App {
     /// Returns only if the cluster's settings forbid this router to serve its port, with the reason.
     pub async fn check_exposure(&self) -> String {
         let (listen, exposed) = (self.config.listen, self.config.is_exposed());
-        borough_proto::metrics::recorder::note_exposure(exposed);
+        borough_net::metrics::recorder::note_exposure(exposed);
         let watch = self.forwarder.watch();
         let mut epochs = watch.epochs();
         drop(epochs.wait_for(|&epoch| epoch > 0).await);
@@ -138,7 +138,7 @@ impl App {
                 );
             }
         }
-        if borough_proto::tls::is_reachable(listen) && !self.requires_tokens() {
+        if borough_net::tls::is_reachable(listen) && !self.requires_tokens() {
             tracing::warn!(%listen, "insecure = true: anybody on this network can read and change everything");
         } else if exposed {
             tracing::warn!(%listen, "insecure = true: tokens and documents travel in clear text");

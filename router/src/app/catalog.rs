@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::Forwarder;
+use borough_net::exchange::Forwarder;
+use borough_proto::rest::error::ProblemType;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::Instant;
 

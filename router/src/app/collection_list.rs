@@ -6,7 +6,7 @@
 use std::sync::{Arc, Weak};
 
 use borough_proto::ClusterMap;
-use borough_proto::http_api::Collection;
+use borough_proto::rest::http_api::Collection;
 use bytes::Bytes;
 use parking_lot::Mutex;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::exchange::local::{self, LocalNode};
-use borough_proto::tls::{ClusterTls, Credentials, Role, TlsError};
+use borough_net::exchange::channel::ChannelSettings;
+use borough_net::exchange::local::{self, LocalNode};
+use borough_net::tls::{ClusterTls, Credentials, Role, TlsError};
 
 use crate::auth::Auth;
 use crate::config::{Config, CorsConfig};

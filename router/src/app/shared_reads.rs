@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::DocumentKey;
 use metrics::{Counter, counter};
 use parking_lot::Mutex;

@@ -2,8 +2,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use borough_proto::http_api::Grant;
-use borough_proto::token;
+use borough_proto::cluster::token;
+use borough_proto::rest::http_api::Grant;
 use borough_proto::wire::SubscriptionInfo;
 use xxhash_rust::xxh3::xxh3_64;
 

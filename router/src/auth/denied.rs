@@ -1,6 +1,6 @@
 //! Why a caller is refused, and the response for it. No message contains a token.
 
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use http::HeaderValue;
 use http::header::WWW_AUTHENTICATE;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::http_api::Grant;
-use borough_proto::token::Digest;
+use borough_net::exchange::cluster_time::now_ms;
+use borough_proto::cluster::token::Digest;
+use borough_proto::rest::http_api::Grant;
 use quick_cache::sync::Cache;
 use serde_json::Value;
 use tokio::time::Instant;

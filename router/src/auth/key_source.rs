@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::http_client;
-use borough_proto::reload::{self, FILE_BYTES_MAX};
+use borough_net::http_client;
+use borough_net::reload::{self, FILE_BYTES_MAX};
 use bytes::Bytes;
 use http::Request;
 use http::header::{CACHE_CONTROL, USER_AGENT};

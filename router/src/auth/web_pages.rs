@@ -1,7 +1,7 @@
 //! Keeps other sites' pages away from a router that requires no tokens.
 
-use borough_proto::error::ProblemType;
-use borough_proto::listen::browsers::{foreign_host, is_from_other_site};
+use borough_net::listen::browsers::{foreign_host, is_from_other_site};
+use borough_proto::rest::error::ProblemType;
 use http::HeaderMap;
 use http::header::ORIGIN;
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::memory::{Amount, Limit, MemoryBudget, Rule};
+use borough_net::load::memory::{Amount, Limit, MemoryBudget, Rule};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::HeaderMap;
 use http::header::ACCEPT;

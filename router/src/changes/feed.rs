@@ -8,9 +8,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::change::EventContext;
-use borough_proto::error::ProblemType;
-use borough_proto::positions::HashRange;
+use borough_proto::data::change::EventContext;
+use borough_proto::data::positions::HashRange;
+use borough_proto::rest::error::ProblemType;
 use borough_proto::wire::{ChangeFilter, ChangeRecord, CollectionInfo, Images};
 use borough_proto::{ClusterMap, CollectionId};
 

@@ -6,7 +6,7 @@
 use std::ops::RangeInclusive;
 
 use borough_proto::ClusterMap;
-use borough_proto::positions::HashRange;
+use borough_proto::data::positions::HashRange;
 
 use super::cursor::SHARDS_MAX;
 
@@ -44,7 +44,8 @@ pub fn divide(map: &ClusterMap, range: HashRange) -> Option<(RangeInclusive<u32>
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::{key, wire};
+    use borough_proto::cluster::key;
+    use borough_proto::wire;
 
     use super::*;
 

@@ -2,11 +2,11 @@
 //!
 //! The cursor's positions are taken first and scans are linearizable, so whatever a scan misses follows as a change.
 
+use borough_net::exchange::Forwarder;
+use borough_net::exchange::cluster_time::now_ms;
 use borough_proto::ShardId;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::Forwarder;
-use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::http_api::format_time;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::{self, ChangeRecord};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
-use borough_proto::exchange::{ForwardError, Forwarder};
-use borough_proto::positions::{HashRange, Positions};
+use borough_net::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
+use borough_net::exchange::{ForwardError, Forwarder};
+use borough_proto::data::positions::{HashRange, Positions};
 use borough_proto::wire::{ChangeFilter, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use parking_lot::Mutex;

@@ -98,7 +98,7 @@ impl GrantConfig {
     }
 
     fn fault(&self) -> Option<String> {
-        let wide = borough_proto::token::cluster_wide(&self.rights);
+        let wide = borough_proto::cluster::token::cluster_wide(&self.rights);
         let reaches_documents = self.rights.iter().any(|right| matches!(right.as_str(), "read" | "write"));
         Some(if self.own && self.named_collections().is_none() {
             "collections: must be set to names with own = true".to_owned()
@@ -205,7 +205,7 @@ fn shared_owner_faults(issuers: &[JwtConfig]) -> Vec<String> {
 impl Config {
     /// Whether other machines can reach the REST port, so that it may serve only with tokens.
     pub(crate) fn must_have_tokens(&self) -> bool {
-        !self.insecure && borough_proto::tls::is_reachable(self.listen)
+        !self.insecure && borough_net::tls::is_reachable(self.listen)
     }
 
     /// Why the router must not serve plain HTTP, if that is so.
@@ -225,7 +225,7 @@ impl Config {
 
     /// Whether other machines can reach the REST port without TLS.
     pub(crate) fn is_exposed(&self) -> bool {
-        borough_proto::tls::is_reachable(self.listen) && !self.tls.is_on() && !self.tls.behind_proxy
+        borough_net::tls::is_reachable(self.listen) && !self.tls.is_on() && !self.tls.behind_proxy
     }
 
     pub(super) fn security_faults(&self) -> Vec<String> {

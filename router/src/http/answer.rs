@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::document::etag;
-use borough_proto::exchange::{Answer, ForwardError};
-use borough_proto::http_api::{format_time, headers as names};
-use borough_proto::session::Session;
+use borough_net::exchange::{Answer, ForwardError};
+use borough_proto::data::document::etag;
+use borough_proto::data::session::Session;
+use borough_proto::rest::http_api::{format_time, headers as names};
 use borough_proto::{NodeId, ShardId, wire};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::header::{CACHE_CONTROL, CONTENT_LENGTH, CONTENT_TYPE, ETAG};

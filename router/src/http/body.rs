@@ -5,8 +5,8 @@ use std::task::Poll;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::{Allowance, Limit};
+use borough_net::load::memory::{Allowance, Limit};
+use borough_proto::rest::error::ProblemType;
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{CONTENT_LENGTH, EXPECT};

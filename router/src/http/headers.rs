@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use borough_proto::error::ProblemType;
-pub use borough_proto::etags::Tags;
-use borough_proto::http_api::headers as names;
+use borough_proto::data::session::Session;
 use borough_proto::limits::{DEADLINE_MAX, IDEMPOTENCY_KEY_BYTES_MAX};
-use borough_proto::session::Session;
+use borough_proto::rest::error::ProblemType;
+pub use borough_proto::rest::etags::Tags;
+use borough_proto::rest::http_api::headers as names;
 use borough_proto::wire::Precondition;
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_RANGE, CONTENT_TYPE, IF_MATCH,
@@ -251,9 +251,8 @@ pub fn valid_request_id(value: &HeaderValue) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::rest::etags::Tag;
     use proptest::prelude::*;
-
-    use borough_proto::etags::Tag;
 
     use super::*;
 
@@ -335,7 +334,7 @@ mod tests {
     proptest! {
         #[test]
         fn what_is_made_is_read_back(versions in proptest::collection::vec(any::<u64>(), 1..6)) {
-            let text = versions.iter().map(|&v| borough_proto::document::etag(v)).collect::<Vec<_>>().join(", ");
+            let text = versions.iter().map(|&v| borough_proto::data::document::etag(v)).collect::<Vec<_>>().join(", ");
             let tags = versions.iter().map(|&v| Tag { weak: false, version: Some(v) }).collect();
             prop_assert_eq!(Tags::parse(&text), Some(Tags::List(tags)));
         }

@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use borough_proto::document::encoding_error;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::Limit;
-use borough_proto::http_api::BatchKey;
-pub use borough_proto::http_api::Object;
-use borough_proto::place::{join, place};
+use borough_net::load::memory::Limit;
+use borough_proto::data::document::encoding_error;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::BatchKey;
+pub use borough_proto::rest::http_api::Object;
+use borough_proto::rest::place::{join, place};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, DeserializeSeed as _, Deserializer, Error, MapAccess, Visitor};
 use serde_path_to_error::{Path, Track};
@@ -81,7 +81,7 @@ pub struct BatchGetBody {
 #[derive(Debug, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BatchGetKeysBody {
-    pub keys: Vec<Object<borough_proto::http_api::ReadKey>>,
+    pub keys: Vec<Object<borough_proto::rest::http_api::ReadKey>>,
 }
 
 /// One key of a `:batchGet`: an id, or in a sorted collection an object with `id` and `sort`.
@@ -125,7 +125,7 @@ impl<'de> Visitor<'de> for KeyVisitor {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::{
+    use borough_proto::rest::http_api::{
         AddRequest, BatchOp, BatchWriteRequest, CollectionOptions, IndexDefinition, QueryRequest,
         TransactRequest,
     };

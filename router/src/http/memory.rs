@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::memory::{Allowance, Limit, Reservation, Rule, SMALL_BYTES_MAX};
+use borough_net::load::memory::{Allowance, Limit, Reservation, Rule, SMALL_BYTES_MAX};
+use borough_proto::rest::error::ProblemType;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http_body_util::BodyExt as _;

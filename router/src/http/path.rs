@@ -5,11 +5,11 @@
 
 use std::borrow::Cow;
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::valid_collection_name;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::valid_collection_name;
 use borough_proto::wire::Control;
-use borough_proto::write::check_key;
+use borough_query::writes::write::check_key;
 use http::Method;
 
 use super::refusal::Refusal;

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use borough_proto::exchange::memory::MemoryBudget;
-use borough_proto::listen::lobby;
+use borough_net::listen::lobby;
+use borough_net::load::memory::MemoryBudget;
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
@@ -180,7 +180,7 @@ impl AsyncWrite for PatientStream {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::memory::Amount;
+    use borough_net::load::memory::Amount;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 

@@ -1,9 +1,9 @@
 //! Query strings: known parameters only, each at most once.
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::parse_ttl;
 use borough_proto::limits::{FILTER_COMPARISONS_MAX, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, SORT_BYTES_MAX};
-use borough_proto::write;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::parse_ttl;
+use borough_query::writes::write;
 
 use super::path::unescape;
 use super::refusal::Refusal;

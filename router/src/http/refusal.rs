@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::document::{DocumentError, etag};
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::exchange::ForwardError;
-use borough_proto::http_api::{TtlError, headers as names};
-use borough_proto::query::Invalid;
-use borough_proto::write::status::Refused;
+use borough_net::exchange::ForwardError;
+use borough_proto::data::document::{DocumentError, etag};
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::rest::http_api::{TtlError, headers as names};
+use borough_query::Invalid;
+use borough_query::writes::write::status::Refused;
 use http::header::{ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
@@ -181,7 +181,7 @@ impl From<Invalid> for Refusal {
 impl From<ForwardError> for Refusal {
     fn from(error: ForwardError) -> Self {
         let unknown = error.outcome == Outcome::Unknown;
-        if error.why == borough_proto::exchange::Why::Overloaded && !unknown && error.attempts > 0 {
+        if error.why == borough_net::exchange::Why::Overloaded && !unknown && error.attempts > 0 {
             crate::metrics::refused("node");
         }
         let mut refusal = Self::new(error.kind(), error.detail).outcome(error.outcome);
@@ -225,7 +225,7 @@ impl From<Refused> for Refusal {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::Why;
+    use borough_net::exchange::Why;
     use borough_proto::{NodeId, ShardId};
 
     use super::*;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use borough_proto::http_api::Images;
+use borough_proto::data::positions::HashRange;
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::positions::HashRange;
+use borough_proto::rest::http_api::Images;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct WatchQuery {

@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
-use borough_proto::http_api::StorageEngine;
-use borough_proto::http_api::headers::REQUEST_ID;
+use borough_proto::rest::http_api::StorageEngine;
+use borough_proto::rest::http_api::headers::REQUEST_ID;
 use http::header::LOCATION;
 use http::request::Parts;
 use parking_lot::Mutex;

@@ -8,10 +8,10 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use axum::response::Response;
-use borough_proto::diagnostics::QueryShape;
-use borough_proto::error::Problem;
-use borough_proto::exchange::trace::{self, Context, Span, SpanKind};
-use borough_proto::http_api::headers;
+use borough_net::exchange::trace::{self, Context, Span, SpanKind};
+use borough_proto::health::diagnostics::QueryShape;
+use borough_proto::rest::error::Problem;
+use borough_proto::rest::http_api::headers;
 use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::request::Parts;
 use tokio::time::Instant;

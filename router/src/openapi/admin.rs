@@ -2,14 +2,14 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::diagnostics::{Diagnostics, HotKeys, QueryShapes};
-use borough_proto::doctor::Report;
-use borough_proto::http_api::{
+use borough_proto::cluster::replicas::Marker;
+use borough_proto::health::diagnostics::{Diagnostics, HotKeys, QueryShapes};
+use borough_proto::health::doctor::Report;
+use borough_proto::rest::http_api::{
     ClusterEventList, ClusterStatus, Collection, CollectionList, CollectionOptions, CollectionPatch,
     FormatUpgrade, OperationList, OperationStatus, RebalancePlan, RepairTime, Revival, Revive, SetEngine,
     SetReplicas, TimeRepairPlan,
 };
-use borough_proto::replicas::Marker;
 
 use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
 use super::problems::{BodyProblems, CallProblems, Problem};

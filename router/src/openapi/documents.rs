@@ -2,8 +2,8 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::AddRequest;
-use borough_proto::openapi::Document;
+use borough_proto::rest::http_api::AddRequest;
+use borough_proto::rest::openapi::Document;
 
 use super::parameters::{
     Conditions, Expand, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy,

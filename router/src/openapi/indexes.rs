@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{DefinitionBatch, DefinitionResults, Index, IndexDefinition, IndexList};
+use borough_proto::rest::http_api::{DefinitionBatch, DefinitionResults, Index, IndexDefinition, IndexList};
 
 use super::parameters::{OfIndex, OfName, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};

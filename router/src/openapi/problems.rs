@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::error;
+use borough_proto::rest::error;
 use utoipa::{IntoResponses, ToResponse};
 
 /// An error (RFC 9457). `type` identifies it, and `outcome` says whether a write took effect. If present, `field` names the

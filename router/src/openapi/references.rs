@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{Reference, ReferenceDefinition, ReferenceList};
+use borough_proto::rest::http_api::{Reference, ReferenceDefinition, ReferenceList};
 
 use super::parameters::{OfName, OfReference, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};

@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{
+use borough_proto::rest::http_api::{
     AcknowledgeRequest, DeliveryList, ExtendLeaseRequest, LeaseStatusList, PullRequest, RedriveRequest,
     RedriveResult, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus,
 };

@@ -2,7 +2,7 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{CreatedToken, TokenList, TokenRequest, Whoami};
+use borough_proto::rest::http_api::{CreatedToken, TokenList, TokenRequest, Whoami};
 
 use super::parameters::Timeout;
 use super::problems::{BodyProblems, CallProblems, Problem};

@@ -2,10 +2,10 @@
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
-use borough_proto::http_api::{
+use borough_proto::rest::http_api::{
     BatchUpdate, DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, UpdateRequest,
 };
-use borough_proto::openapi::Document;
+use borough_proto::rest::openapi::Document;
 
 use super::parameters::{Conditions, Idempotency, InCollection, NewTtl, OfId, OfSort, Session, Timeout};
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, WriteProblems};

@@ -57,7 +57,7 @@ struct LastEvent {
 }], "nextPageToken": "Vwk4"})))]
 pub struct ChangePage {
     /// CloudEvents 1.0, in order for each id.
-    #[schema(value_type = Vec<borough_proto::openapi::ChangeEvent>)]
+    #[schema(value_type = Vec<borough_proto::rest::openapi::ChangeEvent>)]
     items: Vec<String>,
     /// Always present.
     next_page_token: String,

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
-use borough_proto::listen::lobby::HTTP_BYTES;
-use borough_proto::tls::{Credentials, HANDSHAKE_MAX};
+use borough_net::listen::lobby::HTTP_BYTES;
+use borough_net::tls::{Credentials, HANDSHAKE_MAX};
 use futures::FutureExt as _;
 use http::header::CONNECTION;
 use http::{HeaderValue, Request};

@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 
 use axum::Extension;
 use axum::response::{IntoResponse as _, Redirect, Response};
-use borough_proto::error::ProblemType;
-use borough_proto::listen::lobby::SharedBody;
+use borough_net::listen::lobby::SharedBody;
+use borough_proto::rest::error::ProblemType;
 use http::header::{ACCEPT, CONTENT_SECURITY_POLICY, CONTENT_TYPE, REFERRER_POLICY, VARY};
 use http::{Method, Request};
 

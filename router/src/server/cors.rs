@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 
 use crate::config::CorsConfig;

@@ -2,9 +2,9 @@
 //! The share is taken from the clients that send the most to the process that has the queue. The rest enter the window.
 
 use axum::response::Response;
+use borough_net::load::admission::sheds;
 use borough_proto::ShardId;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::exchange::admission::sheds;
+use borough_proto::rest::error::{Outcome, ProblemType};
 use tokio::time::Instant;
 
 use crate::api::call::{Call, overloaded};

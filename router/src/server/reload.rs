@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use borough_proto::reload::Reloads;
+use borough_net::reload::Reloads;
 use futures::future::{OptionFuture, join4};
 use tokio_util::sync::CancellationToken;
 

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use axum::body::{Body, HttpBody as _};
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange;
-use borough_proto::exchange::memory::Rule;
-use borough_proto::exchange::trace::Span;
+use borough_net::exchange::trace::Span;
+use borough_net::load::memory::Rule;
+use borough_proto::rest::error::ProblemType;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Method, Request};
@@ -21,8 +20,7 @@ use super::overload;
 use crate::api::call::{Call, panicked};
 use crate::api::dispatch::dispatch;
 use crate::api::preconditions;
-use crate::app::App;
-use crate::app::rate;
+use crate::app::{App, rate};
 use crate::auth::Caller;
 use crate::fair;
 use crate::http::answer::{SHARD, plain, without_body};
@@ -130,7 +128,7 @@ async fn answer(
         trust_forwarded = limit.config.trust_forwarded;
     }
     let client = rate::client(caller.token(), trust_forwarded, peer, &head.headers).unwrap_or_default();
-    let client = fair::Client(exchange::caller::name(client.0, caller.is_end_user()));
+    let client = fair::Client(borough_net::load::caller::name(client.0, caller.is_end_user()));
     let _held = app.requests.hold(client);
     if !fair::allows(app.config.limits.requests_max, app.in_flight(), || app.requests.of(client)) {
         refused("requests");

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_proto::exchange::local::LocalNode;
-use borough_proto::exchange::mux::Limits;
-use borough_proto::exchange::pool::{Caller, PoolSettings};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::listen::Listener;
-use borough_proto::metrics::recorder;
+use borough_net::exchange::local::LocalNode;
+use borough_net::exchange::mux::Limits;
+use borough_net::exchange::pool::{Caller, PoolSettings};
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_net::listen::Listener;
+use borough_net::metrics::recorder;
 use borough_proto::wire::NodeState;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -69,7 +69,6 @@ impl Handle {
     }
 
     /// The epoch of the router's cluster map.
-    #[doc(hidden)]
     pub fn epoch(&self) -> u64 {
         self.0.forwarder.watch().map().epoch()
     }

@@ -4,8 +4,8 @@
 //! `content-length: 0` and `date`. No answer of the router looks like that, since each has an `x-request-id`. Such an answer
 //! is the last of its connection.
 
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::http_api::headers as names;
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::headers as names;
 use bytes::Bytes;
 
 use crate::http::answer::CACHE_POLICY;

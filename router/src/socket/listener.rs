@@ -17,8 +17,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use borough_proto::listen::lobby::{Bound, LOBBY_BYTES_MIN, Lobby, Metered, Seat};
-use borough_proto::listen::{Listener, LogThrottle};
+use borough_net::listen::lobby::{Bound, LOBBY_BYTES_MIN, Lobby, Metered, Seat};
+use borough_net::listen::{Listener, LogThrottle};
 use bytes::{Buf as _, Bytes};
 use futures::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -207,7 +207,7 @@ impl Connection {
     /// Performs the TLS handshake, if the peer starts one.
     pub async fn accept_tls(mut self, acceptor: TlsAcceptor) -> io::Result<Self> {
         self.stream = match self.stream {
-            Either::Left(plain) if plain.get_ref().peek().await? == borough_proto::tls::HANDSHAKE_BYTE => {
+            Either::Left(plain) if plain.get_ref().peek().await? == borough_net::tls::HANDSHAKE_BYTE => {
                 Either::Right(Box::new(acceptor.accept(plain).await?))
             }
             other => other,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::body::Body;
-use borough_proto::exchange::memory::Amount;
+use borough_net::load::memory::Amount;
 use http::{Request, Response};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;

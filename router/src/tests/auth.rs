@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use borough_proto::token::digest;
+use borough_proto::cluster::token::digest;
 
 use super::{Reply, World};
 use crate::config::{AuthConfig, Config, RateLimitConfig, TokenConfig};

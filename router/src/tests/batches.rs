@@ -1,6 +1,6 @@
 //! `:batchGet`, `:batchWrite`, `:transact`.
 
-use borough_proto::idempotency::CLAIM;
+use borough_proto::data::idempotency::CLAIM;
 use borough_proto::wire;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! The memory of bodies, while they arrive and while they are parsed.
 
 use axum::body::Body;
-use borough_proto::exchange::memory::Amount;
+use borough_net::load::memory::Amount;
 use bytes::Bytes;
 use serde_json::json;
 use tokio::sync::mpsc;

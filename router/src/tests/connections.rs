@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use borough_proto::http_client;
+use borough_net::http_client;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::{BodyExt as _, Full};

@@ -1,8 +1,8 @@
 //! Single documents.
 
 use borough_proto::ShardId;
-use borough_proto::error::Outcome;
-use borough_proto::session::Session;
+use borough_proto::data::session::Session;
+use borough_proto::rest::error::Outcome;
 use borough_proto::wire::{Fault, FaultCode, data_request};
 
 use super::World;

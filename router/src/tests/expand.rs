@@ -1,7 +1,7 @@
 //! `expand` in a get and a batch: what it reads, the caller's rights, and its limits.
 
+use borough_proto::cluster::token::digest;
 use borough_proto::limits::{BATCH_ITEMS_MAX, EXPAND_BYTES_MAX, EXPAND_TARGETS_MAX};
-use borough_proto::token::digest;
 use borough_proto::wire;
 use serde_json::{Value, json};
 

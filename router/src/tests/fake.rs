@@ -7,7 +7,7 @@ mod node;
 
 use std::sync::Arc;
 
-use borough_proto::{format, key, wire};
+use borough_proto::wire;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_net::exchange::{ForwardSettings, Forwarder};
 use bytes::Bytes;
 use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;

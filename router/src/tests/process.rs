@@ -34,7 +34,9 @@ async fn health_follows_the_cluster_and_the_drain() {
 #[tokio::test]
 async fn an_old_format_serves_only_the_status_and_the_previous_one_no_new_feature() {
     let world = World::new().await;
-    for (format, status) in [(borough_proto::format::OLDEST - 1, 503), (borough_proto::format::OLDEST, 200)] {
+    for (format, status) in
+        [(borough_proto::cluster::format::OLDEST - 1, 503), (borough_proto::cluster::format::OLDEST, 200)]
+    {
         world.node.map.send_modify(|map| (map.epoch, map.format) = (map.epoch + 1, format));
         let epoch = world.node.map.borrow().epoch;
         world.see_epoch(epoch).await;

@@ -3,16 +3,16 @@
 use std::ops::RangeInclusive;
 
 use anyhow::Result;
+use borough_net::exchange::backup::{BackupClient, BackupError, Records};
 use borough_proto::ClusterMap;
-use borough_proto::exchange::backup::{BackupClient, BackupError, Records};
-use borough_proto::http_api::format_time;
-use borough_proto::key::hash_id;
-use borough_proto::positions::Positions;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::positions::Positions;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
+use crate::chains::plan::Plan;
 use crate::format::DataFile;
-use crate::plan::Plan;
 use crate::verify::visit_files;
 use crate::{Chain, Storage};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{self, IndexDefinition};
+use borough_proto::rest::http_api::{self, IndexDefinition};
 use borough_proto::wire;
 use serde::{Deserialize, Serialize};
 

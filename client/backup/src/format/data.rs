@@ -7,7 +7,7 @@ use std::io::{Read as _, Write as _};
 use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::wire::CopyRecord;
 use bytes::Bytes;

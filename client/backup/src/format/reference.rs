@@ -1,6 +1,6 @@
 //! References as a cut file defines them. Backup format 4.
 
-use borough_proto::http_api::ReferenceDefinition;
+use borough_proto::rest::http_api::ReferenceDefinition;
 use borough_proto::wire;
 use serde::{Deserialize, Serialize};
 

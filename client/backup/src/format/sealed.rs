@@ -15,11 +15,11 @@ use std::mem::take;
 use anyhow::{Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use borough_proto::positions::Positions;
+use borough_proto::data::positions::Positions;
 use serde::{Deserialize, Serialize};
 
 use super::{Change, Collection, Cut, Damage, Head, Restores, Subscription, sha256};
-use crate::chain::{cut_file, head_file};
+use crate::chains::chain::{cut_file, head_file};
 use crate::keys::Keys;
 
 pub(crate) const NOT_ENCRYPTED: &str =

@@ -3,13 +3,13 @@
 use std::collections::HashSet;
 
 use anyhow::{Context as _, Result};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::key::hash_id;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::CopyRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
 
+use crate::chains::plan::{Plan, refuse_damage};
 use crate::format::{Cut, DataFile};
-use crate::plan::{Plan, refuse_damage};
 use crate::{Chain, Event, Observer, Phase, Storage};
 
 /// A decoded file takes about 20 MiB.

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Result, ensure};
-use borough_proto::exchange::backup::BackupClient;
+use borough_net::exchange::backup::BackupClient;
 
 use super::history::History;
 use super::{Difference, Options, Preview};
+use crate::chains::plan::Plan;
 use crate::erasures::{Erasures, left_out};
-use crate::plan::Plan;
 use crate::{Event, Observer, Storage};
 
 impl Preview {

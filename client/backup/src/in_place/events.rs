@@ -7,15 +7,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format::Feature;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{CopyRecord, Restored, SubscriptionInfo};
 use serde::Serialize;
 
 use super::changes::{Changes, read_files};
 use super::jobs::Jobs;
 use super::{Difference, Preview, fields, live};
-use crate::plan::Plan;
+use crate::chains::plan::Plan;
 use crate::{Observer, Storage, cluster_time_ms};
 
 /// What a restore does to each subscription that it affects, by the subscription's name.

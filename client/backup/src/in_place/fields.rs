@@ -8,9 +8,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use borough_proto::key::hash_id;
-use borough_proto::query::path::{self, Found, Step};
-use borough_proto::query::value::Value;
+use borough_proto::cluster::key::hash_id;
+use borough_query::index::value::Value;
+use borough_query::language::path::{self, Found, Step};
 use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue;

@@ -6,9 +6,9 @@
 use std::collections::{BTreeSet, HashMap};
 
 use anyhow::Result;
+use borough_net::exchange::backup::BackupClient;
 use borough_proto::CollectionId;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::{CopyRecord, Document, DocumentKey};
 
 use super::changes::{Changes, read_files};
@@ -17,8 +17,8 @@ use super::spill::{Combine, Spill};
 use super::targets::{Kind, Target};
 use super::transactions::{self, Transaction};
 use super::{Options, fields, label, revert};
+use crate::chains::plan::Plan;
 use crate::format::DataFile;
-use crate::plan::Plan;
 use crate::{Event, Observer, Storage, without_hint};
 
 /// The memory that a document takes besides its key and bodies.

@@ -7,9 +7,9 @@
 use std::collections::HashMap;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::http_api::format_time;
-use borough_proto::key::hash_id;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::{CopyRecord, Document};
 
 use super::changes::Changes;
@@ -17,7 +17,7 @@ use super::history::{Changed, History, Step, is_document, split};
 use super::revert::{expire_together, has_expired, text};
 use super::spill::Spill;
 use super::{Preview, fields};
-use crate::plan::Plan;
+use crate::chains::plan::Plan;
 use crate::{Observer, Storage};
 
 /// A backup job can take the changes that the cluster holds while they are being read.

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use anyhow::{Context as _, Result};
+use borough_net::exchange::backup::BackupClient;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::backup::BackupClient;
 use borough_proto::limits::BATCH_ITEMS_MAX;
 use borough_proto::wire::{Document, DocumentKey};
 use futures::future::try_join_all;

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::distinct_keys;
-use borough_proto::query::row::{Source, claims_of};
+use borough_proto::data::work::Work;
 use borough_proto::wire::{Document, DocumentKey, IndexInfo};
-use borough_proto::work::Work;
+use borough_query::index::reference::distinct_keys;
+use borough_query::index::row::{Source, claims_of};
+use borough_query::language::path::Lookup;
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::DiGraph;
 

@@ -7,15 +7,16 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::format::Feature;
-use borough_proto::http_api::format_time;
-use borough_proto::wire::{InPlaceRestore, in_place_restore::State};
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::cluster::format::Feature;
+use borough_proto::rest::http_api::format_time;
+use borough_proto::wire::InPlaceRestore;
+use borough_proto::wire::in_place_restore::State;
 use serde_json::{Value, json};
 
 use super::{Options, Preview};
+use crate::chains::plan::Plan;
 use crate::format::sha256;
-use crate::plan::Plan;
 use crate::restore::running;
 use crate::{Event, Observer, Point, Storage, cluster_time_ms, without_hint};
 

@@ -3,7 +3,7 @@
 //!
 //! What already has its earlier state needs no write and is not listed, so a repeated restore resumes.
 
-use borough_proto::document;
+use borough_proto::data::document;
 use borough_proto::wire::Document;
 use bytes::Bytes;
 

@@ -172,7 +172,7 @@ impl Blocks {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::key::hash_id;
+    use borough_proto::cluster::key::hash_id;
     use borough_proto::wire::Document;
 
     use super::*;

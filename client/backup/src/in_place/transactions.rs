@@ -4,7 +4,7 @@
 //! Combining the list then gives the transactions that have both.
 
 use anyhow::Result;
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::CopyRecord;
 use serde::Serialize;
 

@@ -6,13 +6,13 @@
 //! quota.
 
 use anyhow::Result;
-use borough_proto::error::Problem;
-use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_net::exchange::backup::{BackupClient, BackupError};
 use borough_proto::limits::TRANSACTION_OPS_MAX;
+use borough_proto::rest::error::Problem;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, Document, OpStatus};
-use borough_proto::write::refusal_of;
 use borough_proto::{ClusterMap, CollectionId};
+use borough_query::writes::write::refusal_of;
 use futures::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 

@@ -1,7 +1,7 @@
 //! Replaces `cipher.rs` in a build without the feature `encryption`. No key can be read or made, so none exists.
 
 use anyhow::{Error, Result};
-use borough_proto::build_info::missing_feature;
+use borough_proto::health::build_info::missing_feature;
 
 use super::NewKey;
 

@@ -4,13 +4,13 @@
 //! [`Name`] in the catalog records both what was asked for and what that meant at the time.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::http_api::format_time;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire;
 
 use super::{Job, RestoreOptions, install, outcome, point};
+use crate::chains::plan::{Plan, Side};
 use crate::format::{Collection, Cut, sha256};
-use crate::plan::{Plan, Side};
 use crate::{Chain, Observer, Point, Storage};
 
 /// The catalog takes no longer name.

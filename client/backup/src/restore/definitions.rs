@@ -1,7 +1,7 @@
 //! Creates the definitions of restored collections once their documents are installed, and waits for their indexes.
 
 use anyhow::{Context as _, Result};
-use borough_proto::exchange::backup::BackupClient;
+use borough_net::exchange::backup::BackupClient;
 use borough_proto::{ClusterMap, wire};
 use tokio::time::sleep;
 

@@ -4,16 +4,16 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use anyhow::Result;
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::{Target, targets};
-use borough_proto::query::row::Source;
+use borough_proto::data::work::Work;
 use borough_proto::wire::{CopyRecord, IndexInfo};
-use borough_proto::work::Work;
+use borough_query::index::reference::{Target, targets};
+use borough_query::index::row::Source;
+use borough_query::language::path::Lookup;
 
 use super::Job;
+use crate::chains::plan::Plan;
 use crate::erasures::Erasures;
 use crate::format::{Collection, DataFile};
-use crate::plan::Plan;
 use crate::verify::visit_files;
 
 /// What erasures have taken from a restore.

@@ -8,16 +8,16 @@ mod claims;
 use std::collections::{HashMap, HashSet};
 
 use anyhow::Result;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::positions::Positions;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::data::positions::Positions;
 use borough_proto::wire::{self, CopyRecord};
 use borough_proto::{ClusterMap, CollectionId};
 use futures::future::try_join_all;
 use prost::Message as _;
 
+use crate::chains::plan::Plan;
 use crate::erasures::Erasures;
 use crate::format::DataFile;
-use crate::plan::Plan;
 use crate::{Event, Observer, Storage};
 pub use claims::Claims;
 

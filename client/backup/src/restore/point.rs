@@ -6,12 +6,12 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_proto::age::is_future;
-use borough_proto::exchange::backup::BackupClient;
-use borough_proto::http_api::format_time;
+use borough_net::exchange::backup::BackupClient;
+use borough_proto::rest::http_api::format_time;
+use borough_proto::text::age::is_future;
 use tokio::time::sleep;
 
-use crate::plan::{Plan, refuse_closed};
+use crate::chains::plan::{Plan, refuse_closed};
 use crate::{BackupOptions, Event, Observer, Point, Storage, Worker, cluster_time_ms};
 
 /// What is to be restored.

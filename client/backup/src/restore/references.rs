@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use borough_proto::ClusterMap;
-use borough_proto::query::definition::check_reference;
 use borough_proto::wire::{self, IndexInfo};
+use borough_query::index::definition::check_reference;
 
 use super::Job;
 use crate::Event;

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Result;
-use borough_proto::exchange::backup::BackupClient;
+use borough_net::exchange::backup::BackupClient;
 use tokio::time::{sleep, timeout};
 
 use super::{Job, fingerprint};
 use crate::Chain;
+use crate::chains::retention::{self, MARK_LIFETIME};
 use crate::format::sha256;
-use crate::retention::{self, MARK_LIFETIME};
 
 const LEASE_TTL: Duration = Duration::from_secs(30);
 const RENEW_EVERY: Duration = Duration::from_secs(5);

@@ -9,10 +9,10 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::time::Duration;
 
 use anyhow::Result;
-use borough_proto::conditions::text;
-use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::query::row::{Source, claims_of};
+use borough_net::exchange::backup::{BackupClient, BackupError};
+use borough_proto::health::conditions::text;
 use borough_proto::wire::{self, CopyRecord};
+use borough_query::index::row::{Source, claims_of};
 use tokio::time::{Instant, sleep};
 
 use super::POLL_EVERY;
@@ -124,7 +124,7 @@ pub(super) async fn create(client: &BackupClient, bytes: u64, observer: Observer
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::http_api::{IndexDefinition, IndexField};
+    use borough_proto::rest::http_api::{IndexDefinition, IndexField};
 
     use super::*;
 

@@ -7,7 +7,7 @@
 //! Restored documents keep their ETags. An ETag that the target cluster gave out before the restore can equal
 //! a restored one, so the manual tells operators to keep applications away until the restore has finished.
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 
 use crate::{Event, Observer};
 

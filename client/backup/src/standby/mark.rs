@@ -8,8 +8,8 @@ use anyhow::Result;
 use serde::{Deserialize, Serialize};
 
 use crate::Storage;
+use crate::chains::retention::is_valid_mark;
 use crate::format::Damage;
-use crate::retention::is_valid_mark;
 
 const FOLDER: &str = "standbys";
 

@@ -1,12 +1,12 @@
 //! Chooses a standby's next round, and lists its files.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::age::is_future;
-use borough_proto::positions::HashRange;
+use borough_proto::data::positions::HashRange;
+use borough_proto::text::age::is_future;
 use borough_proto::wire::{self, StandbyRound};
 
+use crate::chains::plan::Plan;
 use crate::format::{Bridge, Collection, Damage, DataFile, Subscription};
-use crate::plan::Plan;
 use crate::{Chain, Storage};
 
 /// The chains that have cuts, from that of the `last` round on. There is at least one.

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 
 use super::Storage;
-use crate::chain::cut_file;
+use crate::chains::chain::cut_file;
 use crate::format::{Cut, Damage, decode_json, sha256};
 
 impl Storage {

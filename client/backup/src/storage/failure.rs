@@ -34,7 +34,7 @@ fn remedy(cause: &(dyn Error + 'static)) -> Option<&'static str> {
     } else if cause.to_string().starts_with("tunnel error") {
         // The library does not export that error's type.
         return Some(CHECK_PROXY);
-    } else if borough_proto::http_client::BadCertificate::find(cause).is_some() {
+    } else if borough_net::http_client::BadCertificate::find(cause).is_some() {
         return Some("to trust a private CA, set AWS_CA_BUNDLE to its PEM file");
     }
     Some(match cause.downcast_ref::<io::Error>()?.kind() {

@@ -10,7 +10,7 @@ use tokio::task::spawn_blocking;
 
 use super::Storage;
 use crate::CutSummary;
-use crate::chain::cut_file;
+use crate::chains::chain::cut_file;
 use crate::format::data::Builder;
 use crate::format::{Cut, DataFile, Head, PREVIOUS_VERSION, decode_json, encode_json_as, sha256};
 use crate::keys::SUFFIX;

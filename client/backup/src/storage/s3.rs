@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough_proto::http_client;
+use borough_net::http_client;
 use http::{Method, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};

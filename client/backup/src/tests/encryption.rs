@@ -5,11 +5,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use borough_proto::positions::Positions;
+use borough_proto::data::positions::Positions;
 use borough_proto::wire;
 
 use super::Backup;
-use crate::chain::head_file;
+use crate::chains::chain::head_file;
 use crate::format::{Bridge, Cut, Damage, Head};
 use crate::keys::Keys;
 use crate::{Event, Point, Storage, StorageOptions, Writer, generate_key, verify};
@@ -186,7 +186,9 @@ async fn retention_names_the_old_chains_that_it_keeps() {
     };
     for (chain, user, left) in [(&chains[0], "a restore", &[1, 4, 7][..]), (&chains[1], "a standby", &[4, 7])]
     {
-        crate::retention::prune(&backup.storage, Duration::ZERO, crate::now_ms(), &observer).await.unwrap();
+        crate::chains::retention::prune(&backup.storage, Duration::ZERO, crate::now_ms(), &observer)
+            .await
+            .unwrap();
         assert!(warnings.try_recv().unwrap().starts_with(&format!("kept chain {} for {user}", chain.name)));
         assert_eq!(backup.prune(Duration::ZERO).await.unwrap(), left);
         backup.storage.delete(&restore).await.unwrap();

@@ -7,7 +7,7 @@
 use anyhow::{Result, ensure};
 
 use super::Worker;
-use crate::chain::head_file;
+use crate::chains::chain::head_file;
 use crate::format::{Bridge, Cut, Gap, Head};
 use crate::standby::followed_cut;
 use crate::{Chain, now_ms};

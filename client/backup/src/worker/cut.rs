@@ -1,19 +1,20 @@
 //! Takes a cut, copies the changes up to it, and commits it by writing its file.
 
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, bail, ensure};
-use borough_proto::exchange::backup::BackupError;
-use borough_proto::format::Feature;
-use borough_proto::positions::Positions;
+use borough_net::exchange::backup::BackupError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::positions::Positions;
 use borough_proto::wire::{CopyRecord, StoredCut};
-use futures::stream::BoxStream;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
 
 use super::Worker;
 use super::drain::Drained;
 use super::pipeline::Filled;
-use crate::chain::head_file;
+use crate::chains::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Cut, DataFile, Head};
 use crate::{Chain, CutSummary, Event, Observer, Phase};

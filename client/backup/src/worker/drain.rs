@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use borough_proto::positions::Positions;
+use borough_proto::data::positions::Positions;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;

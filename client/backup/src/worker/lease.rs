@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use borough_proto::exchange::backup::{BackupClient, BackupError};
+use borough_net::exchange::backup::{BackupClient, BackupError};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::format::sha256;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Worker;
 use super::pipeline::{Filled, Resume};
-use crate::chain::head_file;
+use crate::chains::chain::head_file;
 use crate::format::data::Builder;
 use crate::format::{Damage, DataFile, Head};
 use crate::keys::Keys;

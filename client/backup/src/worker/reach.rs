@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough_proto::format::Feature;
-use borough_proto::http_api::format_time;
+use borough_proto::cluster::format::Feature;
+use borough_proto::rest::http_api::format_time;
 
 use super::{Worker, is_lost, lease};
+use crate::chains::plan::refuse_closed;
 use crate::format::Cut;
 use crate::hinted::{has_hint, hinted};
-use crate::plan::refuse_closed;
 use crate::{Chain, Event, cluster_time_ms, without_hint};
 
 /// A shard's clock may be this far behind that of the node which tells the time.

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 
 use super::Worker;
 use crate::Chain;
-use crate::chain::cut_file;
+use crate::chains::chain::cut_file;
 
 const POLL_EVERY: Duration = Duration::from_secs(1);
 /// A bucket charges for each request.

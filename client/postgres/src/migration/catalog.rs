@@ -1,7 +1,7 @@
 //! What PostgreSQL's catalog says about a table, and whether it is safe to publish.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::FieldType;
+use borough_proto::rest::http_api::FieldType;
 use serde::Deserialize;
 
 use super::session::Session;

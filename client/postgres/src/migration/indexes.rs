@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::{FieldType, IndexDefinition, IndexField};
 use borough_proto::limits::INDEX_NAME_BYTES_MAX;
+use borough_proto::rest::http_api::{FieldType, IndexDefinition, IndexField};
 
 use super::catalog::Index;
 use super::declared::Coverage;

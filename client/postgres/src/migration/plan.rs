@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough_proto::http_api::{IndexDefinition, ReferenceDefinition, valid_collection_name};
-use borough_proto::query::definition;
-use borough_proto::{limits, subscription, wire};
+use borough_proto::data::subscription;
+use borough_proto::rest::http_api::{IndexDefinition, ReferenceDefinition, valid_collection_name};
+use borough_proto::{limits, wire};
+use borough_query::index::definition;
 use serde::Deserialize;
 
 use super::catalog::Column;

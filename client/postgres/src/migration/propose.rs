@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail};
-use borough_proto::query::row;
 use borough_proto::{limits, wire};
+use borough_query::index::row;
 use serde_json::value::RawValue;
 
 use super::catalog::{Index, Shape, shapes};

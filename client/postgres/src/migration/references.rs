@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use borough_proto::http_api::{OnDelete, ReferenceDefinition};
 use borough_proto::limits::{INDEX_NAME_BYTES_MAX, REFERENCES_MAX};
+use borough_proto::rest::http_api::{OnDelete, ReferenceDefinition};
 use serde::Deserialize;
 
 use super::catalog::Column;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::pin::pin;
 
 use anyhow::{Context as _, Error, Result, bail, ensure};
-use borough_proto::document::{self, DocumentError};
-use borough_proto::http_api::{FieldType, IndexField};
+use borough_proto::data::document::{self, DocumentError};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::rest::http_api::{FieldType, IndexField};
 use futures::TryStreamExt as _;
 use serde_json::value::RawValue;
 use tokio_postgres::error::SqlState;
@@ -123,7 +123,7 @@ impl Table {
     pub fn fingerprint(&self) -> String {
         let Shape { columns, parts, types, .. } = &self.shape;
         let text = format!("{:?}", (columns, parts, types, &self.mapping.key, &self.order, &self.fields));
-        format!("{:016x}", borough_proto::key::hash_id(&text))
+        format!("{:016x}", borough_proto::cluster::key::hash_id(&text))
     }
 
     /// How many rows fit into one read.

@@ -11,7 +11,7 @@
 use std::fmt;
 
 use borough_proto::limits::CONDITION_BYTES_MAX;
-use borough_proto::query::Expression;
+use borough_query::Expression;
 use serde_json::Value;
 
 use super::catalog::Column;

@@ -1,6 +1,6 @@
 """Session tokens. Responses arrive in any order, so each token is merged in.
 
-proto/src/contract/data/session.rs has the format.
+proto/src/data/session.rs has the format.
 """
 
 from __future__ import annotations

@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use borough_proto::http_api::LeaseStatus;
 use borough_proto::limits::PULL_EVENTS_MAX;
 use futures::future::{join, join_all};
 use futures::{StreamExt, stream};

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::exchange::reader::{Expanded, Referrer, costly};
-use borough_proto::http_api::{BatchKey, ReadKey};
-use borough_proto::query::Projection;
-use borough_proto::query::expansion::Expansion;
-use borough_proto::write::batch::{Batch, deletions};
-use borough_proto::write::check_item;
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::{BatchKey, ReadKey};
 use borough_proto::{ShardId, wire};
+use borough_query::Projection;
+use borough_query::planner::expansion::Expansion;
+use borough_query::writes::write::batch::{Batch, deletions};
+use borough_query::writes::write::check_item;
+use borough_reader::{Expanded, Referrer, costly};
 use futures::future::join_all;
 use serde_json::value::RawValue;
 

@@ -2,9 +2,9 @@
 //!
 //! A page token names the last key seen, or the hash to go on from, and never a shard: it stays good when shards move.
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{Page, Record};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{Page, Record};
 use borough_proto::{ShardId, limits, wire};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::value::RawValue;

@@ -13,17 +13,20 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use borough_proto::backoff::Backoff;
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::exchange::admission::sheds;
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::exchange::pool::{Caller, PoolSettings};
-use borough_proto::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
+use borough_net::backoff::Backoff;
+use borough_net::exchange::channel::ChannelSettings;
+use borough_net::exchange::pool::{Caller, PoolSettings};
+use borough_net::exchange::{Answer, ForwardError, ForwardSettings, Forwarder};
+use borough_net::load::admission::sheds;
+use borough_net::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Credentials, Role};
-use borough_proto::write::create::{self, Create};
-use borough_proto::write::{self, status::Named};
-use borough_proto::{ClusterMap, ShardId, add, units, update, wire};
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::text::units;
+use borough_proto::{ClusterMap, ShardId, wire};
+use borough_query::writes::write;
+use borough_query::writes::write::create::{self, Create};
+use borough_query::writes::write::status::Named;
+use borough_query::writes::{add, update};
 use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -113,7 +116,7 @@ impl Direct {
             let detail = format!("timed out waiting for the cluster map from {}", self.seeds.join(", "));
             return Err(Error::refused(&call.operation, ProblemType::Unavailable, detail));
         }
-        borough_proto::format::check_served(&forwarder.watch().map())
+        borough_proto::cluster::format::check_served(&forwarder.watch().map())
             .map_err(|detail| Error::refused(&call.operation, ProblemType::Unavailable, detail))?;
         let mut pauses = 0;
         while sheds(forwarder.shed_percent(id, call.max_stale.is_some())) {

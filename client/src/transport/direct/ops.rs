@@ -2,12 +2,12 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use borough_proto::document;
-use borough_proto::error::Problem;
-use borough_proto::idempotency::Key as IdempotencyKey;
+use borough_proto::data::document;
+use borough_proto::data::idempotency::Key as IdempotencyKey;
+use borough_proto::rest::error::Problem;
 use borough_proto::wire;
-use borough_proto::write::status::{Item, Refused};
-use borough_proto::write::{self, Change, Write};
+use borough_query::writes::write::status::{Item, Refused};
+use borough_query::writes::write::{self, Change, Write};
 
 use crate::document::{Etag, RawDoc};
 use crate::error::{Error, Refusal};

@@ -1,15 +1,15 @@
 //! Queries, aggregates, counts and sizes, run by the same planner and reader as in a router.
 
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::exchange::reader::{ReadContext, Reader};
-use borough_proto::exchange::{Answer, ForwardError};
-use borough_proto::http_api::{
+use borough_net::exchange::{Answer, ForwardError};
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::{
     AggregateReply, AggregateRequest, Page, QueryItem, QueryPage, QueryRequest, Size,
 };
-use borough_proto::query::aggregate::Aggregate;
-use borough_proto::query::expansion::Expansion;
-use borough_proto::query::search::{Search, UrlQuery};
 use borough_proto::{ClusterMap, ShardId, wire};
+use borough_query::planner::aggregate::Aggregate;
+use borough_query::planner::expansion::Expansion;
+use borough_query::planner::search::{Search, UrlQuery};
+use borough_reader::{ReadContext, Reader};
 use bytes::Bytes;
 use tokio::time::Instant;
 

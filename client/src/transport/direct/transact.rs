@@ -1,15 +1,15 @@
 //! Transactions, snapshots and deletions in steps.
 
-use borough_proto::error::Problem;
-use borough_proto::exchange::reader::costly;
-use borough_proto::http_api::{
+use borough_proto::rest::error::Problem;
+use borough_proto::rest::http_api::{
     DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp,
 };
 use borough_proto::wire;
-use borough_proto::write::delete_all::{self, Scope};
-use borough_proto::write::status::Named;
-use borough_proto::write::transaction::{Transaction, resolve_ids};
-use borough_proto::write::{check_item, in_steps};
+use borough_query::writes::write::delete_all::{self, Scope};
+use borough_query::writes::write::status::Named;
+use borough_query::writes::write::transaction::{Transaction, resolve_ids};
+use borough_query::writes::write::{check_item, in_steps};
+use borough_reader::costly;
 
 use super::batch::{blank, found};
 use super::{Direct, Way, ops};

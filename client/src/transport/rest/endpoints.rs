@@ -103,7 +103,7 @@ impl Endpoints {
 
     /// It did not answer.
     pub fn shun(&self, endpoint: &Endpoint) {
-        let until = self.now_ms().saturating_add(borough_proto::units::millis(SHUNNED));
+        let until = self.now_ms().saturating_add(borough_proto::text::units::millis(SHUNNED));
         endpoint.shunned_until_ms.store(until, Ordering::Relaxed);
     }
 
@@ -147,7 +147,7 @@ impl Endpoints {
     }
 
     fn now_ms(&self) -> u64 {
-        borough_proto::units::millis(self.started.elapsed())
+        borough_proto::text::units::millis(self.started.elapsed())
     }
 }
 

@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
-use borough_proto::budget::AttemptBudget;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::headers;
+use borough_net::budget::AttemptBudget;
 use borough_proto::limits;
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::headers;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use http::{Method, Request};
@@ -291,7 +291,7 @@ fn exceeded(call: &Call, attempts: u32, unknown: bool, last: Option<Error>) -> E
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::error::Problem;
+    use borough_proto::rest::error::Problem;
 
     use super::*;
     use crate::error::Refusal;

@@ -7,9 +7,9 @@ mod exchange;
 mod records;
 mod reply;
 
-use borough_proto::document::{KeyField, inspect_unbounded};
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::data::document::{KeyField, inspect_unbounded};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{
     AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, CountReply, DeleteAllRequest,
     DeleteInStepsRequest, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, StepwiseDeletion,
     TransactionOp, headers,

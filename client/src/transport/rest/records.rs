@@ -1,8 +1,8 @@
 //! Batch requests that carry records. Only routers serve them.
 
-use borough_proto::error::Outcome;
-use borough_proto::http_api::{BatchGetRequest, BatchKey};
 use borough_proto::limits::BATCH_ITEMS_MAX;
+use borough_proto::rest::error::Outcome;
+use borough_proto::rest::http_api::{BatchGetRequest, BatchKey};
 
 use super::{Method, Rest, body, decoded, read};
 use crate::error::{Error, Result};

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::http_api::headers;
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::rest::http_api::headers;
 use http::header::IF_NONE_MATCH;
 
 use super::Outgoing;

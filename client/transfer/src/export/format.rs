@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::{
+use borough_proto::rest::http_api::{
     ChangeOptions, Collection, CollectionOptions, IndexDefinition, Record, ReferenceDefinition,
 };
 use serde::{Deserialize, Serialize};

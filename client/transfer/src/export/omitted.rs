@@ -68,7 +68,7 @@ mod tests {
     use axum::http::StatusCode;
     use axum::routing::get;
     use axum::{Json, Router};
-    use borough_proto::error::{Problem, ProblemType};
+    use borough_proto::rest::error::{Problem, ProblemType};
     use serde_json::json;
     use tokio_util::task::TaskTracker;
 

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Client, Json, Keyed};
-use borough_proto::http_api::Record;
+use borough_proto::rest::http_api::Record;
 use serde_json::{Map, Value};
 
 use super::output::Output;

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Client, Error};
-use borough_proto::http_api::{Collection, CollectionPatch};
-use borough_proto::query::definition::is_same_index;
+use borough_proto::rest::http_api::{Collection, CollectionPatch};
+use borough_query::index::definition::is_same_index;
 use serde_json::{Value, json};
 
 use super::rows::Destination;

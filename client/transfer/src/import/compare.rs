@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::http_api::Record;
+use borough_proto::rest::http_api::Record;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 

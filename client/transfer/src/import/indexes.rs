@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use borough_client::{Admin, Error};
-use borough_proto::escape;
-use borough_proto::query::definition::is_same_index;
+use borough_proto::text::escape;
+use borough_query::index::definition::is_same_index;
 
 use super::report::Report;
 use super::rows::Destination;

@@ -31,7 +31,7 @@ pub fn split_by<T>(
     batch: usize,
     id_and_bytes: fn(&T) -> (&str, usize),
 ) -> Vec<Vec<T>> {
-    documents.sort_by_cached_key(|document| borough_proto::key::hash_id(id_and_bytes(document).0));
+    documents.sort_by_cached_key(|document| borough_proto::cluster::key::hash_id(id_and_bytes(document).0));
     let mut requests: Vec<Vec<T>> = Vec::new();
     let mut bytes = 0;
     for document in documents {

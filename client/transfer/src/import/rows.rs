@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use borough_client::Json;
-use borough_proto::http_api::{ChangeOptions, CollectionOptions};
+use borough_proto::rest::http_api::{ChangeOptions, CollectionOptions};
 use indicatif::HumanCount;
 use serde::{Deserialize, Serialize};
 

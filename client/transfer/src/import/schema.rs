@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::{Client, Error, Json, Search};
-use borough_proto::http_api::{FieldType, Index, IndexField};
+use borough_proto::rest::http_api::{FieldType, Index, IndexField};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::Value;
 use tokio::runtime::Handle;

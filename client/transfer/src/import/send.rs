@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use borough_client::{BatchGet, Client, Error, Etag, ItemKey, Json, ProblemType};
-use borough_proto::backoff::Backoff;
-use borough_proto::http_api::Record;
+use borough_net::backoff::Backoff;
+use borough_proto::rest::http_api::Record;
 use tokio::sync::Semaphore;
 
 use super::compare::compare;

@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json as Body, Router};
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::{
     BatchItem, BatchOp, BatchReply, BatchWriteRequest, ClusterStatus, Collection, CollectionOptions, Object,
     Page,
 };
@@ -25,7 +25,7 @@ fn a_request_meets_few_shards_and_none_is_too_large() {
     assert_eq!(requests.len(), 32);
     // Of 32 equal parts of the space.
     let shards = |request: &Vec<Document>| {
-        let shard = |document: &Document| borough_proto::key::hash_id(&document.item.id) >> 59;
+        let shard = |document: &Document| borough_proto::cluster::key::hash_id(&document.item.id) >> 59;
         request.iter().map(shard).collect::<std::collections::BTreeSet<_>>().len()
     };
     let met: usize = requests.iter().map(shards).sum();
@@ -46,7 +46,7 @@ fn what_is_on_its_way_is_for_many_shards_and_comes_to_each_in_order() {
     let window = windows(text, "").remove(0);
     let requests = requests::side_by_side(requests::split(window.documents, 100));
     assert_eq!(requests.iter().map(Vec::len).sum::<usize>(), 20_000);
-    let hash = |document: &Document| borough_proto::key::hash_id(&document.item.id);
+    let hash = |document: &Document| borough_proto::cluster::key::hash_id(&document.item.id);
     let first: Vec<_> = requests.iter().map(|request| hash(&request[0])).collect();
     // Eight shards of one size: what travels together, 32 requests, is for all of them.
     for together in first.chunks_exact(32) {

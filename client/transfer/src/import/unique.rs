@@ -12,10 +12,10 @@ use std::hash::{BuildHasher, RandomState};
 
 use anyhow::Result;
 use borough_client::Error;
-use borough_proto::document::{flags, inspect};
-use borough_proto::http_api::Index;
-use borough_proto::query::row::{Source, claims_of};
+use borough_proto::data::document::{flags, inspect};
+use borough_proto::rest::http_api::Index;
 use borough_proto::wire::IndexInfo;
+use borough_query::index::row::{Source, claims_of};
 use futures::{StreamExt as _, stream};
 
 use super::rows::{Document, Item, Status};

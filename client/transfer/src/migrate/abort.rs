@@ -8,7 +8,7 @@ use borough_postgres::migration::sequences::Sequence;
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{constraints, fence, guard, slot};
-use borough_proto::escape;
+use borough_proto::text::escape;
 use futures::{TryStreamExt as _, stream};
 
 use super::cutover::Counter;

@@ -11,7 +11,7 @@ use anyhow::{Context as _, Result};
 use borough_client::{Client, DocumentKey, Error, Etag, Json, Outcome};
 use borough_postgres::key::Key;
 use borough_postgres::migration::plan::Plan;
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::limits::BATCH_ITEMS_MAX;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde_json::value::RawValue;

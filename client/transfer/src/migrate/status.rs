@@ -7,9 +7,9 @@ use borough_postgres::migration::source::{Lock, Source};
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{fence, slot, unplanned};
 use borough_postgres::sql::TableName;
-use borough_proto::escape;
-use borough_proto::http_api::parse_time;
-use borough_proto::query::definition::is_same_index;
+use borough_proto::rest::http_api::parse_time;
+use borough_proto::text::escape;
+use borough_query::index::definition::is_same_index;
 use indicatif::HumanBytes;
 
 use super::state::{Phase, Stage, State};
@@ -137,7 +137,7 @@ pub async fn index_obstacles(migration: &Migration) -> Result<Vec<String>> {
     for (collection, mapping) in &migration.plan.collections {
         for (name, wanted) in &mapping.indexes {
             let reason = match admin.index(collection, name).await {
-                Ok(index) if !is_same_index(&wanted, &index.definition()) => {
+                Ok(index) if !is_same_index(wanted, &index.definition()) => {
                     "it differs from the plan; restart `run`".to_owned()
                 }
                 Ok(index) if index.is_ready() => continue,

@@ -13,7 +13,7 @@ use borough_postgres::migration::slot::{self, Peek};
 use borough_postgres::migration::source::Source;
 use borough_postgres::migration::table::Table;
 use borough_postgres::migration::{fence, guard};
-use borough_proto::query::definition::is_same_index;
+use borough_query::index::definition::is_same_index;
 use futures::{TryStreamExt as _, stream};
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 
@@ -320,7 +320,7 @@ impl Job {
         let wanted = &self.table.mapping.indexes;
         for index in admin.indexes(collection).await? {
             let is_outdated = match wanted.get(&index.name) {
-                Some(definition) => !is_same_index(&definition, &index.definition()),
+                Some(definition) => !is_same_index(definition, &index.definition()),
                 None => self.progress.indexes.contains(&index.name),
             };
             if is_outdated {

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::reload;
-use borough_proto::tls::{Certificate, parse_pem};
+use borough_net::reload;
+use borough_net::tls::{Certificate, parse_pem};
 use rcgen::{PublicKeyData, SignatureAlgorithm};
 
 use super::{PRIVATE, PUBLIC, params, read_ca, sign_as, write};
@@ -70,10 +70,10 @@ fn pem_block_of<'t>(certificate: &Certificate, text: &'t str) -> Option<&'t str>
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::conditions::certificate::DAY_MS;
-    use borough_proto::tls::renewal::RENEWAL_MS;
-    use borough_proto::tls::{Credentials, Role, renewal, verify};
-    use borough_proto::token::now_ms;
+    use borough_net::tls::renewal::{self, RENEWAL_MS};
+    use borough_net::tls::{Credentials, Role, verify};
+    use borough_proto::cluster::token::now_ms;
+    use borough_proto::health::conditions::certificate::DAY_MS;
     use rcgen::{Issuer, KeyPair};
     use tempfile::TempDir;
 

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
-use borough_proto::encoding;
-use borough_proto::secret::Secret;
-use borough_proto::tls::{ClusterTlsConfig, Role};
-use borough_proto::token;
+use borough_net::tls::{ClusterTlsConfig, Role};
+use borough_proto::cluster::token;
+use borough_proto::text::encoding;
+use borough_proto::text::secret::Secret;
 
 use crate::{ca, git};
 

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use borough_proto::tls;
+use borough_net::tls;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 use tokio::time::Instant;

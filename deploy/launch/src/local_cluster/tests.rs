@@ -1,4 +1,4 @@
-use borough_proto::http_api::{MoveStatus, NodeStatus, ShardStatus};
+use borough_proto::rest::http_api::{MoveStatus, NodeStatus, ShardStatus};
 use borough_proto::wire;
 use prost::Message as _;
 

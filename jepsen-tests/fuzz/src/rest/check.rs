@@ -1,7 +1,7 @@
 //! What every answer must be.
 
-use borough_proto::error::{Outcome, Problem, ProblemType};
-use borough_proto::http_api::headers as names;
+use borough_proto::rest::error::{Outcome, Problem, ProblemType};
+use borough_proto::rest::http_api::headers as names;
 use http::header::{ALLOW, CONTENT_TYPE, ETAG, RETRY_AFTER};
 use http::{Method, StatusCode};
 use serde_json::Value;

@@ -12,8 +12,8 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::Router;
-use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::http_api::headers as names;
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_proto::rest::http_api::headers as names;
 use borough_router::Config;
 use borough_router::fuzzing::{Target, escape, service};
 use bytes::Bytes;

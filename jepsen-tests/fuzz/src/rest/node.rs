@@ -7,18 +7,16 @@ mod fake;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_node::state::{self, Header};
-use borough_node::store::Space;
+use borough_node_storage::store::Space;
 use borough_proto::wire::{self, data_reply, data_request};
-use borough_proto::{format, key};
+use borough_state::Header;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use fake::{Act, Behavior};
-
 use crate::wire::shard;
+use fake::{Act, Behavior};
 
 const SHARDS: u32 = 4;
 /// The time there is: nothing expires.
@@ -128,14 +126,14 @@ impl Shard {
         match op {
             Some(data_request::Op::Read(read)) => {
                 let item = |key: &wire::DocumentKey| {
-                    let document = state::read(&*self.space, key, NOW_MS)
+                    let document = borough_state::read(&*self.space, key, NOW_MS)
                         .unwrap_or_else(|error| panic!("memory: {error}"));
                     wire::ReadItem { document, cache_hit: false }
                 };
                 data_reply::Result::Read(wire::ReadReply { items: read.keys.iter().map(item).collect() })
             }
             Some(data_request::Op::Scan(scan)) => {
-                let page = state::scan(&*self.space, &scan, NOW_MS);
+                let page = borough_state::scan(&*self.space, &scan, NOW_MS);
                 let (items, more) = page.unwrap_or_else(|error| panic!("memory: {error}"));
                 data_reply::Result::Scan(wire::ScanReply { items, more })
             }
@@ -153,7 +151,7 @@ impl Shard {
 
     fn write(&mut self, write: wire::Write, complaint: &mut Option<String>) -> wire::CommandReply {
         let command = wire::Command { stamp_ms: NOW_MS, ..write.command.unwrap_or_default() };
-        if let Err(reason) = state::validate(&command) {
+        if let Err(reason) = borough_state::validate(&command) {
             *complaint = Some(format!("{reason}: {command:?}"));
         }
         self.index += 1;

@@ -1,8 +1,8 @@
 //! Tokens, tags and headers as they are given out.
 
 use borough_proto::ShardId;
-use borough_proto::document::etag;
-use borough_proto::session::Session;
+use borough_proto::data::document::etag;
+use borough_proto::data::session::Session;
 use borough_router::fuzzing::Place;
 
 use super::Seed;

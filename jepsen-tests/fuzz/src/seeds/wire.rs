@@ -1,8 +1,11 @@
 //! Messages as nodes and routers exchange them.
 
 use borough_node::raft::types::{Membership, membership_to_wire};
-use borough_proto::key::ranges;
-use borough_proto::wire::{self, catalog_command::Change, op::Action, raft_frame::Body};
+use borough_proto::cluster::key::ranges;
+use borough_proto::wire;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::raft_frame::Body;
 use bytes::Bytes;
 use prost::Message;
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_node::wal::{GroupState, VoteRecord};
+use borough_node_storage::wal::{GroupState, VoteRecord};
 
 use super::image::{self, BATCH_HEADER, CAPACITY, Frame, Header, Segment, frame_bytes, kind};
 use crate::input::Input;

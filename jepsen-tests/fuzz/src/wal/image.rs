@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use bincode::Encode;
-use borough_node::wal::GroupState;
+use borough_node_storage::wal::GroupState;
 
 pub const HEADER: usize = 64;
 pub const BATCH_HEADER: usize = 32;
@@ -141,6 +141,6 @@ pub fn generation(generation: u64, snapshot: &[u8], purged: Option<(u64, u64)>) 
 }
 
 /// Payload of a vote frame.
-pub fn vote(vote: &borough_node::wal::VoteRecord) -> Vec<u8> {
+pub fn vote(vote: &borough_node_storage::wal::VoteRecord) -> Vec<u8> {
     encode(vote)
 }

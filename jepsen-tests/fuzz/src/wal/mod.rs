@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use borough_node::config::LogConfig;
-use borough_node::wal::{Damage, GroupLog, Recovered, Wal, WalError};
+use borough_node::base::config::LogConfig;
+use borough_node_storage::wal::{Damage, GroupLog, Recovered, Wal, WalError};
 use borough_proto::ReplicaId;
 use bytes::Bytes;
 
@@ -190,7 +190,7 @@ fn goes_on(dir: &Path, model: &Model) {
     let log = wal.group(ReplicaId(replica)).unwrap_or_else(|error| panic!("{error}"));
     let next = before.state.purged.map_or(1, |(_, purged)| purged + 1);
     let index = log.last().map_or(next, |(_, last)| last + 1);
-    let record = borough_node::wal::Record { index, term: 9, payload: Bytes::from_static(b"more") };
+    let record = borough_node_storage::wal::Record { index, term: 9, payload: Bytes::from_static(b"more") };
     log.append(vec![record], Box::new(|done| assert!(done.is_ok(), "{done:?}")));
     wal.close();
     drop((wal, log));

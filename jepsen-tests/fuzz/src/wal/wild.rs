@@ -1,6 +1,6 @@
 //! Logs that no node writes, under checksums that hold: numbers at their ends, frames out of order, headers that lie.
 
-use borough_node::wal::{GroupState, VoteRecord};
+use borough_node_storage::wal::{GroupState, VoteRecord};
 
 use super::image::{self, CAPACITY, Frame, Header, Segment, kind};
 use crate::input::Input;

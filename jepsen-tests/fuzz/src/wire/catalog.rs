@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use borough_node::placement::catalog::apply;
-use borough_proto::ClusterMap;
-use borough_proto::wire::{self, catalog_command::Change};
+use borough_placement::catalog::apply;
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::{ClusterMap, wire};
 
 pub fn run(commands: &[wire::CatalogCommand]) {
     let mut catalog = wire::Catalog::default();

@@ -1,11 +1,11 @@
 //! Change records from a peer or from disk, and those that any log leaves in a shard.
 
-use borough_node::state::Header;
-use borough_node::state::changes::scan;
-use borough_node::store::Space;
-use borough_proto::change::EventContext;
-use borough_proto::document::inspect;
+use borough_node_storage::store::Space;
+use borough_proto::data::change::EventContext;
+use borough_proto::data::document::inspect;
 use borough_proto::wire::{ChangeRecord, Images};
+use borough_state::Header;
+use borough_state::changes::scan;
 use bytes::BytesMut;
 use prost::Message;
 

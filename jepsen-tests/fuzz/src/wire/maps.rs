@@ -1,7 +1,7 @@
 //! Cluster maps as routers and nodes get them: one that is taken finds a shard for every hash, and an update of it leads
 //! to the map that it was made of.
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::{ClusterMap, wire};
 use bytes::Bytes;
 use prost::Message as _;

@@ -4,10 +4,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_node::state::{self, Applied, Header};
-use borough_node::store::{Engine as _, MemoryEngine, Space, SpaceId, StoreError};
+use borough_node_storage::store::{Engine as _, MemoryEngine, Space, SpaceId, StoreError};
 use borough_proto::ReplicaId;
 use borough_proto::wire::{self, OpStatus};
+use borough_state::{Applied, Header};
 use bytes::Bytes;
 
 /// The first byte of documents' keys, see `node/state/src/lib.rs`.
@@ -38,7 +38,7 @@ pub fn apply(
     index: u64,
     commands: &[wire::Command],
 ) -> (Header, Vec<wire::CommandReply>) {
-    let mut apply = state::begin(space, header);
+    let mut apply = borough_state::begin(space, header);
     let replies = (index..).zip(commands).map(|(index, command)| good(apply.apply(index, command))).collect();
     let Applied { batch, header, .. } = apply.finish();
     good(space.apply(batch));
@@ -52,7 +52,7 @@ pub fn run(commands: &[wire::Command]) {
     let (single, grouped) = (space(), space());
     let (mut header, mut replies) = (Header::default(), Vec::new());
     for (index, command) in (1..).zip(commands) {
-        let valid = state::validate(command);
+        let valid = borough_state::validate(command);
         let (after, mut reply) = apply(&*single, header, index, std::slice::from_ref(command));
         assert!(after.time_ms >= header.time_ms, "time ran backwards");
         if valid.is_ok() {
@@ -65,7 +65,7 @@ pub fn run(commands: &[wire::Command]) {
     assert_eq!((together, &answered), (header, &replies), "it matters how entries are grouped");
     let held = contents(&*single);
     assert_eq!(contents(&*grouped), held, "it matters how entries are grouped");
-    assert_eq!(good(state::load_header(&*single)), header);
+    assert_eq!(good(borough_state::load_header(&*single)), header);
     counted(&held, &header);
     super::changes::stored(&*single, &header);
     shown(&*single, &header);
@@ -81,7 +81,9 @@ fn understood(reply: &wire::CommandReply) {
 fn counted(held: &Pairs, header: &Header) {
     let documents = held.iter().filter(|(key, _)| key.starts_with(DOCUMENT));
     let documents = documents
-        .filter(|(key, record)| good(state::decode_document(key, record)).flags & state::CLAIM == 0)
+        .filter(|(key, record)| {
+            good(borough_state::decode_document(key, record)).flags & borough_state::CLAIM == 0
+        })
         .count();
     assert_eq!(header.documents, documents as u64, "the counters are exact");
 }
@@ -95,16 +97,16 @@ fn shown(space: &dyn Space, header: &Header) {
     let visible: Vec<_> = space
         .scan(range, false)
         .map(good)
-        .map(|(key, record)| good(state::decode_document(&key, &record)))
+        .map(|(key, record)| good(borough_state::decode_document(&key, &record)))
         .collect();
-    for collection in good(state::collections_held(space)) {
+    for collection in good(borough_state::collections_held(space)) {
         for reverse in [false, true] {
             let scan = wire::Scan { collection, reverse, limit: 1000, ..Default::default() };
-            let (page, _) = good(state::scan(space, &scan, header.time_ms));
+            let (page, _) = good(borough_state::scan(space, &scan, header.time_ms));
             for document in page {
                 let key =
                     wire::DocumentKey { collection, id: document.id.clone(), sort: document.sort.clone() };
-                assert_eq!(good(state::read(space, &key, header.time_ms)), Some(document.clone()));
+                assert_eq!(good(borough_state::read(space, &key, header.time_ms)), Some(document.clone()));
                 assert!(visible.contains(&document), "listed, and not held");
             }
         }

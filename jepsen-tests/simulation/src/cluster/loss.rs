@@ -6,11 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use borough_node::state::txn::Table;
-use borough_node::store::Space;
-use borough_proto::http_api::Revival;
+use borough_node_storage::store::Space;
+use borough_proto::rest::http_api::Revival;
 use borough_proto::wire::revivals_client::RevivalsClient;
 use borough_proto::{ClusterMap, wire};
+use borough_state::txn::Table;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 

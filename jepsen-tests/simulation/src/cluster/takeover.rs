@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use borough_client::Client;
-use borough_proto::http_api::ClusterDetails;
+use borough_proto::rest::http_api::ClusterDetails;
 use borough_proto::{ClusterMap, NodeId};
 use futures::future::join_all;
 use serde_json::{Value, json};

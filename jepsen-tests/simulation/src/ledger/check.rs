@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
-use borough_proto::http_api::{Revival, RevivalDocument, RevivedShard, format_time};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::http_api::{Revival, RevivalDocument, RevivedShard, format_time};
 use jepsen_tests::record::Kind;
 use serde::{Deserialize, Serialize};
 

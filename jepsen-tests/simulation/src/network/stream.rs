@@ -4,7 +4,7 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use borough_proto::exchange::channel::{ByteStream, Connect};
+use borough_net::exchange::channel::{ByteStream, Connect};
 use bytes::{Buf as _, Bytes};
 use futures::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

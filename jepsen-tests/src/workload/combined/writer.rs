@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::headers;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::headers;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use serde_json::{Value, json};

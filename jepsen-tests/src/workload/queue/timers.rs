@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use borough_proto::http_api::{Delivery, DeliveryList, LeaseStatusList, format_time, parse_time};
-use borough_proto::token::now_ms;
+use borough_proto::cluster::token::now_ms;
+use borough_proto::rest::http_api::{Delivery, DeliveryList, LeaseStatusList, format_time, parse_time};
 use rand::RngExt as _;
 use serde_json::{Value, json};
 

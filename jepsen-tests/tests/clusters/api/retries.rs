@@ -4,13 +4,13 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, Outcome};
-use borough_proto::error::ProblemType;
 use borough_proto::limits::DEADLINE_MAX;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, reshard};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

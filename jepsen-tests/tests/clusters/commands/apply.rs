@@ -6,7 +6,7 @@ mod constraints;
 mod live;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::{join_all, try_join_all};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

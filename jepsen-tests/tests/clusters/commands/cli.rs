@@ -8,7 +8,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::ClusterDetails;
+use borough_proto::rest::http_api::ClusterDetails;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::{Process, alive, run, run_plain};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
-use borough_proto::positions::{HashRange, Positions};
+use borough_net::exchange::backup::{BackupClient, BackupError};
+use borough_net::exchange::changes::{ChangePage, ChangeQuery, ChangesError};
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_proto::data::positions::{HashRange, Positions};
 use borough_proto::wire::{ChangeFilter, ChangeKind};
 use futures::future::try_join_all;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};

@@ -5,7 +5,7 @@ use std::fs;
 
 use anyhow::{Context as _, Result, bail};
 use borough::settings::{self, Sources};
-use borough_proto::metrics::ALL;
+use borough_net::metrics::ALL;
 
 use super::page::{pages, root};
 
@@ -56,7 +56,7 @@ fn every_metric_in_the_sources_is_in_the_table() -> Result<()> {
     for metric in ALL {
         actual.remove(metric.name);
     }
-    assert!(actual.is_empty(), "add these metrics to proto/src/runtime/metrics.rs: {actual:?}");
+    assert!(actual.is_empty(), "add these metrics to proto/net/src/metrics.rs: {actual:?}");
     Ok(())
 }
 

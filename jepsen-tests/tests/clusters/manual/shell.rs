@@ -13,7 +13,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use borough::local_cluster::Port;
+use borough_launch::local_cluster::Port;
 use jepsen_tests::cluster::Timing;
 use jepsen_tests::http::Http;
 use serde_json::json;

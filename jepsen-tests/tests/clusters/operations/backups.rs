@@ -25,12 +25,11 @@ mod upgrade;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::{self, LocalCluster};
+use borough_launch::local_cluster::{self, LocalCluster};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::binary;
 use jepsen_tests::cluster::process::{Process, run};
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, binary};
 use jepsen_tests::wait::until;
 use serde_json::Value;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_launch::plain_http::Http;
-use borough_proto::doctor::Report;
-use borough_proto::http_api::ClusterStatus;
+use borough_proto::health::doctor::Report;
+use borough_proto::rest::http_api::ClusterStatus;
 use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::wait::until;
 use serde_json::Value;
@@ -175,8 +175,8 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     ensure!(Http::new().get(&site.expand(&format!("http://@2:{PORT}/v1/users/1")), LIMIT).await.is_err());
     ensure!((mode(&site.path("a"))?, mode(&site.path("a/admin.env"))?) == (0o700, 0o600));
     ensure!(
-        borough_node::store::kind_in(&site.path("a/node/engine"))
-            == Some(borough_node::config::EngineKind::Fjall)
+        borough_node_storage::store::kind_in(&site.path("a/node/engine"))
+            == Some(borough_node::base::config::EngineKind::Fjall)
     );
 
     // The folder for workers is all that a backup needs.
@@ -347,8 +347,8 @@ async fn an_invitation_admits_one_machine_and_the_third_brings_three_copies() ->
     ensure!(grown["shards"][0]["replicas"].as_array().is_some_and(|nodes| nodes.len() == 3), "{grown}");
     site.settled("@3", &[1, 2, 3]).await?;
     ensure!(
-        borough_node::store::kind_in(&site.path("c/node/engine"))
-            == Some(borough_node::config::EngineKind::Fjall)
+        borough_node_storage::store::kind_in(&site.path("c/node/engine"))
+            == Some(borough_node::base::config::EngineKind::Fjall)
     );
     ensure!(site.json(&format!("get users 1 --router https://@3:{PORT}")).await?["a"] == 1);
     Ok(())

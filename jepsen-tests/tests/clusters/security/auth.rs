@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_client::{Error, Outcome};
-use borough_proto::error::{Problem, ProblemType as P};
+use borough_proto::rest::error::{Problem, ProblemType as P};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run;

@@ -8,15 +8,15 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
-use borough_proto::exchange::channel::{ByteStream, ChannelSettings, Connect};
-use borough_proto::tls::{ClusterTls, ClusterTlsConfig, Role, parse_pem, provider};
+use borough_net::exchange::channel::{ByteStream, ChannelSettings, Connect};
+use borough_net::tls::{ClusterTls, ClusterTlsConfig, Role, parse_pem, provider};
+use borough_proto::wire;
 use borough_proto::wire::access_client::AccessClient;
 use borough_proto::wire::backup_client::BackupClient;
 use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::data_client::DataClient;
 use borough_proto::wire::markers_client::MarkersClient;
 use borough_proto::wire::raft_client::RaftClient;
-use borough_proto::wire::{self};
 use futures::future::BoxFuture;
 use futures::stream::empty;
 use jepsen_tests::cluster::{Node, Router, Timing};
@@ -222,7 +222,7 @@ async fn bad_files_stop_a_start_but_not_a_running_node() -> Result<()> {
     let mut settings = patient();
     assert!(allowed(settings.lazy(&node.addr)?).await.contains("Data"));
     let config = ClusterTlsConfig {
-        mode: borough_proto::tls::Mode::Prefer,
+        mode: borough_net::tls::Mode::Prefer,
         ..ClusterTlsConfig::in_dir(&dir.join("foreign"), Role::Node)
     };
     ClusterTls::enable(&mut settings, &config, Role::Node)?;

@@ -1,7 +1,7 @@
 //! Rights on change feeds, including streams that outlive their token.
 
 use anyhow::Result;
-use borough_proto::token::now_ms;
+use borough_proto::cluster::token::now_ms;
 use jepsen_tests::http::Method;
 use serde_json::json;
 

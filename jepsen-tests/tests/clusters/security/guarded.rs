@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result};
-use borough::local_cluster::{Port, read_runtime};
+use borough_launch::local_cluster::{Port, read_runtime};
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use borough_proto::token::now_ms;
+use borough_proto::cluster::token::now_ms;
 use jepsen_tests::http::Method;
 use nix::sys::signal::Signal;
 use ring::hmac;
@@ -264,7 +264,7 @@ async fn a_reload_changes_grants_origins_and_limits_but_never_opens_the_router()
 
 #[tokio::test]
 async fn unsafe_settings_are_refused_at_startup() -> Result<()> {
-    let (dir, unused) = (tempfile::tempdir()?, borough::local_cluster::Port::pick()?);
+    let (dir, unused) = (tempfile::tempdir()?, borough_launch::local_cluster::Port::pick()?);
     let (file, issuer) = (dir.path().join("router.toml"), shared_secret_issuer(dir.path())?);
     std::fs::write(dir.path().join("secret"), "short")?;
     for (settings, message) in [

@@ -4,8 +4,9 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Result, ensure};
-use borough_proto::doctor::Report;
-use borough_proto::wire::{self, cluster_client::ClusterClient};
+use borough_proto::health::doctor::Report;
+use borough_proto::wire;
+use borough_proto::wire::cluster_client::ClusterClient;
 use jepsen_tests::cluster::{Node, Router};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;

@@ -1,8 +1,8 @@
 //! A revoked token at a router that gets its map from a node that missed the revocation.
 
 use anyhow::{Context as _, Result};
+use borough_launch::proxy::{End, Rule};
 use jepsen_tests::cluster::{Cluster, Options, Router};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

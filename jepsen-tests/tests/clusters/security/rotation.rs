@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
+use borough_net::tls::{Role, TLS_REQUIRED};
 use borough_proto::limits::DEADLINE_MAX;
-use borough_proto::tls::{Role, TLS_REQUIRED};
-use borough_proto::wire::{self, cluster_client::ClusterClient};
+use borough_proto::wire;
+use borough_proto::wire::cluster_client::ClusterClient;
 use futures::future::try_join_all;
 use jepsen_tests::cluster::{Cluster, Member, Options};
 use jepsen_tests::fault::breakpoint::HeldStart;

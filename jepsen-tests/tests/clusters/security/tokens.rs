@@ -1,7 +1,7 @@
 //! The life of catalog tokens, and what the audit log says about it.
 
 use anyhow::{Context as _, Result};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use serde_json::{Value, json};
 
 use super::{Shell, bearer, becomes, one_node, process, router_with};

@@ -10,9 +10,9 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
-use borough_node::store::{Batch, Engine, SpaceId, open_engine};
+use borough_node_storage::store::{Batch, Engine, SpaceId, open_engine};
 use borough_proto::ReplicaId;
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use bytes::Bytes;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::replicas::compare;

@@ -7,12 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::{Context as _, Result, ensure};
 use borough_client::http_api::ClusterEvent;
 use borough_client::{Admin, Client, Finding, Level, Report};
-use borough_proto::conditions::{self, Kind};
+use borough_proto::health::conditions::{self, Kind};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

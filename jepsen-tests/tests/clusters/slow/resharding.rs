@@ -17,11 +17,10 @@ mod unfilled;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_net::exchange::{ForwardSettings, Forwarder};
 use borough_proto::wire;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options, Router};
-use jepsen_tests::cluster::{indexes, replicas, reshard};
+use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options, Router, indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::json;

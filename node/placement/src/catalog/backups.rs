@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
-use borough_proto::wire::{self, backup_change::Action};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire;
+use borough_proto::wire::backup_change::Action;
 
 use super::{changed, put_collection, references, refuse, standby, subscriptions};
 

@@ -1,8 +1,9 @@
 //! Applies many commands as one change, so that the catalog is reconciled, stored and published once for all of them.
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::limits::DEFINITIONS_AT_ONCE_MAX;
-use borough_proto::wire::{self, catalog_command::Change};
+use borough_proto::wire;
+use borough_proto::wire::catalog_command::Change;
 
 use super::indexes::{self, ByCollection};
 use super::{changes, format, operations, put_or_patch_collection, refusal, refuse};

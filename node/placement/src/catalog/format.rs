@@ -1,12 +1,13 @@
 //! Raises the catalog's data format. Up to format 7, every command that first needs a format does so; beyond it, only
 //! `RaiseFormat` may.
 
-use borough_proto::format::{self, Feature};
+use borough_proto::cluster::format::{self, Feature};
+use borough_proto::cluster::token;
+use borough_proto::wire;
 use borough_proto::wire::backup_change::Action::{BeginRestore, BeginRound, BuildIndexes, ForcePromotion};
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::security_change::Action::{CreateToken, RevokeCertificate};
 use borough_proto::wire::subscription_change::Action;
-use borough_proto::{token, wire};
 
 use super::refuse;
 

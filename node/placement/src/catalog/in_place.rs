@@ -1,7 +1,8 @@
 //! The restores in place that have not brought everything back.
 
-use borough_proto::format::Feature;
-use borough_proto::wire::{self, in_place_restore::State};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire;
+use borough_proto::wire::in_place_restore::State;
 
 /// Beyond this, the oldest record goes, and one of a restore that has ended goes first (I8).
 const COUNT_MAX: usize = 64;

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use borough_proto::format::Feature;
-use borough_proto::http_api::REFERENCE_INFIX;
-use borough_proto::query::{definition, rules};
+use borough_proto::cluster::format::Feature;
+use borough_proto::rest::http_api::REFERENCE_INFIX;
 use borough_proto::wire::{self, IndexState, OperationKind, OperationState, Tokenizer};
+use borough_query::index::definition;
+use borough_query::language::rules;
 
 use super::{changed, operations, references, refuse};
 
@@ -180,7 +181,6 @@ pub(super) fn add(
 }
 
 /// `COLLECTION/INDEX`, or `COLLECTION/references/REFERENCE`.
-#[doc(hidden)]
 pub fn name(map: &wire::ClusterMap, index: &wire::IndexInfo) -> Option<String> {
     let collection = map.find_collection(index.collection)?;
     let infix = if index.reference.is_some() { REFERENCE_INFIX } else { "/" };

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
 
 use super::reshard::{awaits_retry, puts_off_splits};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
-use borough_proto::query::definition::check_reference;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, IndexInfo, IndexState};
+use borough_query::index::definition::check_reference;
 
 use super::indexes;
 
@@ -85,8 +85,8 @@ pub(super) fn check_again(catalog: &mut wire::Catalog, references: Vec<IndexInfo
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::format;
-    use borough_proto::http_api::{IndexDefinition, IndexField, OnDelete, ReferenceDefinition};
+    use borough_proto::cluster::format;
+    use borough_proto::rest::http_api::{IndexDefinition, IndexField, OnDelete, ReferenceDefinition};
     use borough_proto::wire::CollectionInfo;
     use borough_proto::wire::backup_change::Action;
     use borough_proto::wire::catalog_command::Change;

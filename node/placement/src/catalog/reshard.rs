@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::unconfirmed;
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::wire::reshard_change::{Action, Start};
 use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationState, ReplicaRole};
-use borough_proto::{GroupId, ShardId, unconfirmed};
+use borough_proto::{GroupId, ShardId};
 
 use super::operations::{self, is_open, is_unfinished};
 use super::{changed, refuse};
@@ -115,7 +116,6 @@ pub(crate) fn rival<'a>(
 }
 
 /// The refusal for a split or merge that must wait for `running`.
-#[doc(hidden)]
 pub fn wait_for(running: &wire::Reshard) -> String {
     format!("operation {} is splitting or merging shards; wait for it or cancel it", running.operation)
 }
@@ -130,7 +130,6 @@ pub(crate) fn shards_ahead(map: &wire::ClusterMap) -> usize {
 /// closed it yet still answers lookups (I18).
 ///
 /// The deletion of a collection lists its indexes with claims separately, so from format 7 only those count.
-#[doc(hidden)]
 pub fn unconfirmed_deletion(map: &wire::ClusterMap) -> Option<String> {
     let is_harmless = |change: &wire::Unconfirmed| {
         map.has(Feature::ConcurrentSplits) && change.subject.starts_with(&unconfirmed::collection(""))

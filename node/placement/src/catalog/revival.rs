@@ -7,7 +7,7 @@ use borough_proto::{GroupId, ShardId};
 
 use super::operations::is_unfinished;
 use super::{changed, references, refuse, reshard};
-use crate::revival::may_start_empty;
+use crate::operations::revival::may_start_empty;
 
 /// The gap in a successor's positions. The lost replicas would have to be 17 billion log entries ahead to reach its end.
 pub(crate) const GAP: u64 = 1 << 50;

@@ -7,10 +7,11 @@ mod previous;
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire::backup_change::Action;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::standby::Phase;
-use borough_proto::wire::{self, IndexInfo, IndexState, backup_change::Action};
+use borough_proto::wire::{self, IndexInfo, IndexState};
 
 use super::{changes, indexes, put_collection, refuse, subscriptions};
 
@@ -272,7 +273,7 @@ pub(super) fn build_indexes(catalog: &mut wire::Catalog, stamp_ms: u64) -> Refus
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::format;
+    use borough_proto::cluster::format;
 
     use super::*;
 

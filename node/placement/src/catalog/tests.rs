@@ -62,7 +62,7 @@ fn a_resent_join_gets_the_same_id_and_a_foreign_id_is_refused() {
 #[test]
 fn an_invitation_admits_one_directory_even_after_its_node_was_removed() {
     let mut catalog = initialized();
-    catalog.map.as_mut().unwrap().format = borough_proto::format::V5;
+    catalog.map.as_mut().unwrap().format = borough_proto::cluster::format::V5;
     let ask = |catalog: &mut wire::Catalog, incarnation: &str| {
         let join = wire::JoinRequest { version: "0.5.0+f5.run".to_owned(), ..join(incarnation, 0) };
         apply(catalog, command(Change::Join(join)))

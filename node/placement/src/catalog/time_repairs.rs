@@ -1,6 +1,6 @@
 //! Time repairs in the catalog. One runs at a time, and never beside a split or merge, whose targets would inherit a part of it.
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, OperationKind};
 
 use super::operations::{self, is_open};

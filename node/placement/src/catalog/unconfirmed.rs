@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::format::Feature;
-use borough_proto::unconfirmed;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::unconfirmed;
+use borough_proto::wire;
+use borough_proto::wire::backup_change::Action;
 use borough_proto::wire::catalog_command::Change;
-use borough_proto::wire::{self, backup_change::Action};
 
 use super::{changed, refuse};
 
@@ -122,7 +123,7 @@ pub fn refusal(map: &wire::ClusterMap, change: &Change) -> Option<wire::CatalogR
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::format;
+    use borough_proto::cluster::format;
 
     use super::*;
 

@@ -29,7 +29,6 @@ pub(super) struct LagHistory {
 
 impl Observed {
     /// Records that a page has left `entries` of a source's log to copy to a target. `stream` names the two shards.
-    #[doc(hidden)]
     pub fn note_copy_lag(&mut self, operation: u64, stream: (u32, u32), entries: u64) {
         let now = Instant::now();
         let history = self.copy_lags.entry(operation).or_insert_with(|| LagHistory {
@@ -47,13 +46,11 @@ impl Observed {
         history.latest = CopyLag { entries, stalled: now.saturating_duration_since(history.least_at) };
     }
 
-    #[doc(hidden)]
     pub fn forget_copy_lag(&mut self, operation: u64) {
         self.copy_lags.remove(&operation);
     }
 
     /// `None` unless the split or merge is following its journal.
-    #[doc(hidden)]
     pub fn copy_lag(&self, operation: u64) -> Option<CopyLag> {
         self.copy_lags.get(&operation).map(|history| history.latest)
     }

@@ -6,8 +6,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::{NodeId, shard_count, wire};
+use borough_proto::cluster::shard_count;
+use borough_proto::health::diagnostics::NodeDiagnostics;
+use borough_proto::{NodeId, wire};
 use tokio::time::Instant;
 
 use super::size_of_replica;
@@ -101,7 +102,7 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::diagnostics::LostFiles;
+    use borough_proto::health::diagnostics::LostFiles;
 
     use super::*;
 

@@ -82,7 +82,6 @@ impl Observed {
 
     /// The sizes in the shards that the node of `report` lacks. `None` while one of them is unknown, or the node has
     /// other shards in its map.
-    #[doc(hidden)]
     pub fn remote_sizes(
         &mut self,
         map: &wire::ClusterMap,
@@ -101,7 +100,6 @@ impl Observed {
     }
 
     /// The sizes by collection, in the shards that have reported.
-    #[doc(hidden)]
     pub fn collection_sizes(&self, map: &wire::ClusterMap) -> BTreeMap<u32, u64> {
         if self.sums.epoch == Some(map.epoch) {
             return self.sums.without(std::iter::empty());

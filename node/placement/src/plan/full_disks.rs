@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use borough_proto::cluster::membership::CAUGHT_UP_LAG_MAX;
 use borough_proto::wire::{self, NodeState, ReplicaRole};
 use borough_proto::{NodeId, ReplicaId, ShardId};
 
 use super::{Step, groups_of, leader_zones};
 use crate::observe::Observed;
-use borough_proto::membership::CAUGHT_UP_LAG_MAX;
 
 /// Transfers from full nodes to nodes with space. The meta group comes last, because its leader requests the
 /// other transfers.

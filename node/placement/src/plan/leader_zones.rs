@@ -4,12 +4,12 @@
 
 use std::collections::BTreeSet;
 
+use borough_proto::cluster::membership::CAUGHT_UP_LAG_MAX;
 use borough_proto::wire::{self, NodeState, ReplicaRole};
 use borough_proto::{GroupId, NodeId, ReplicaId};
 
 use super::{Step, groups_of};
 use crate::observe::Observed;
-use borough_proto::membership::CAUGHT_UP_LAG_MAX;
 
 /// The position of the node's zone among the leader zones. A node that is elsewhere, or would soon have to hand over
 /// again, comes last.

@@ -8,8 +8,9 @@ use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
 use super::{Act, Allowed, Gathering, Step, next, unfit};
+use crate::PlacementConfig;
 use crate::observe::{Observed, Standing};
-use crate::{PlacementConfig, reshard};
+use crate::operations::reshard;
 
 /// Leaders are moved only when no leader and no node has changed for this long: right after a failure the elections
 /// sort themselves out, and a node that comes back must first be heard again.

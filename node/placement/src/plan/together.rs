@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use crate::balance::{Cluster, Standing};
 use crate::observe::Observed;
-use crate::reshard::{fits_one_node, needs_relief};
+use crate::operations::reshard::{fits_one_node, needs_relief};
 
 /// How long all work must fit on one node before leaders that were spread gather again.
 const CALM_FOR: Duration = Duration::from_secs(600);

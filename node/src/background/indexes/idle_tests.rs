@@ -1,17 +1,19 @@
 //! Unused definitions cause no work, and no work is missed for that.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
-use borough_proto::{ClusterMap, format};
+use borough_node_storage::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
+use borough_proto::ClusterMap;
+use borough_proto::cluster::format;
+use borough_state::document_key;
+use borough_state::tests::put;
 use bytes::Bytes;
 use prost::Message as _;
 
 use super::*;
 use crate::background::subscriptions;
 use crate::shard::tests::Alone;
-use crate::state::document_key;
-use crate::state::tests::put;
-use crate::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
 
 const INDEXES: u32 = 40;
 const MINUTE: Duration = Duration::from_secs(60);

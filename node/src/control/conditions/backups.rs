@@ -1,12 +1,12 @@
 //! Missing, stale and failing backups, and their gaps. They are only warnings, because a cluster may be backed up by other means.
 
-use borough_proto::age::is_future;
-use borough_proto::conditions::{Condition, Kind, text};
-use borough_proto::http_api::format_time;
+use borough_placement::observe::Observed;
+use borough_proto::health::conditions::{Condition, Kind, text};
+use borough_proto::rest::http_api::format_time;
+use borough_proto::text::age::is_future;
 use borough_proto::wire;
 
 use super::Facts;
-use crate::placement::observe::Observed;
 
 const BACK_UP: &str =
     "run `borough backup run --to LOCATION` regularly, or set backup-age-max to 0s if you need no backups";

@@ -1,8 +1,8 @@
 //! Certificates that expire soon: the nodes', their CA's, and those of admins and backup jobs.
 
-use borough_proto::conditions::Condition;
-use borough_proto::conditions::certificate::{add_missing, of_process};
-use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::health::conditions::Condition;
+use borough_proto::health::conditions::certificate::{add_missing, of_process};
+use borough_proto::health::diagnostics::NodeDiagnostics;
 
 use super::Facts;
 

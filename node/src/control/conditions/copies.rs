@@ -1,6 +1,6 @@
 //! Replicas whose copy has had to start again.
 
-use borough_proto::conditions::{Condition, Kind};
+use borough_proto::health::conditions::{Condition, Kind};
 use borough_proto::{GroupId, ShardId, wire};
 
 use super::Facts;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::conditions::{Condition, Kind};
+use borough_proto::health::conditions::{Condition, Kind};
 use borough_proto::{GroupId, NodeId, wire};
 
 use super::Facts;

@@ -1,11 +1,11 @@
 //! The condition of shards that refuse writes, because they have no quorum without a full disk.
 
-use borough_proto::conditions::{Condition, Kind};
-use borough_proto::diagnostics::NodeDiagnostics;
+use borough_placement::disks::full_groups;
+use borough_proto::health::conditions::{Condition, Kind};
+use borough_proto::health::diagnostics::NodeDiagnostics;
 use borough_proto::wire::DiskLevel;
 
 use super::Facts;
-use crate::placement::disks::full_groups;
 
 const WAYS_OUT: &str = "grow the volumes, delete data with `borough collection delete NAME`, or add a node: \
                         with `borough invite ADDRESS` if you run `borough serve`, or else with \

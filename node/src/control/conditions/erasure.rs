@@ -1,9 +1,9 @@
 //! Purges that do not keep up with `purge-period`.
 
-use borough_proto::conditions::{Condition, Kind, text};
+use borough_placement::operations::purge::erased_through_ms;
+use borough_proto::health::conditions::{Condition, Kind, text};
 
 use super::Facts;
-use crate::placement::purge::erased_through_ms;
 
 const FINISH: &str = "remove what the purge in `borough cluster status` waits for, or run `borough cluster purge`; \
                       if purges take longer than purge-period, raise it";

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::conditions::{Condition, Kind};
-use borough_proto::diagnostics::NodeDiagnostics;
+use borough_proto::health::conditions::{Condition, Kind};
+use borough_proto::health::diagnostics::NodeDiagnostics;
 use borough_proto::{NodeId, ShardId, wire};
 
 use super::Facts;

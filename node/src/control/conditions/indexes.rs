@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::conditions::{Condition, DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR, Kind};
-use borough_proto::format::Feature;
-use borough_proto::query::definition::doubt_of;
-use borough_proto::query::rules;
+use borough_placement::operations::builds;
+use borough_proto::cluster::format::Feature;
+use borough_proto::health::conditions::{Condition, DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR, Kind};
 use borough_proto::wire::{self, IndexInfo, IndexState};
+use borough_query::index::definition::doubt_of;
+use borough_query::language::rules;
 
 use super::{CONDITIONS_MAX, Facts};
-use crate::placement::builds;
 
 const NAMED_MAX: usize = 10;
 

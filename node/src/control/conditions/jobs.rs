@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::conditions::{Condition, Kind};
-use borough_proto::http_api::format_time;
+use borough_proto::health::conditions::{Condition, Kind};
+use borough_proto::rest::http_api::format_time;
 use borough_proto::{ShardId, wire};
 
 use super::Facts;

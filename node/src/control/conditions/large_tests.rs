@@ -1,10 +1,10 @@
 //! The conditions of clusters too large to run, while they lose a node, drain another and grow.
 
 use borough_placement::model::Model;
-use borough_proto::conditions::{Kind, Severity};
+use borough_proto::health::conditions::{Kind, Severity};
 
 use super::document;
-use crate::config::Config;
+use crate::base::config::Config;
 
 /// The kinds of the errors, and how many nodes may fail.
 fn errors(model: &Model) -> (Vec<Kind>, u64) {

@@ -2,20 +2,21 @@
 //! the console, the events and `borough_cluster_conditions` all show this one list.
 //!
 //! Each subject has a file with a pure function of [`Facts`], listed in [`RULES`]. Its kinds are in
-//! `proto/src/contract/health/conditions.rs`.
+//! `proto/src/health/conditions.rs`.
 
 use std::cmp::Reverse;
 
-use borough_proto::conditions::{self, Condition};
-use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::http_api::{ClusterDetails, ClusterStatus, StandbyInfo, format_time};
+use borough_placement::observe::Observed;
+use borough_placement::operations::{builds, conversion, purge, reshard};
+use borough_placement::{stalls, status};
+use borough_proto::health::conditions::{self, Condition};
+use borough_proto::health::diagnostics::NodeDiagnostics;
+use borough_proto::rest::http_api::{ClusterDetails, ClusterStatus, StandbyInfo, format_time};
 use borough_proto::{NodeId, ShardId, wire};
 
-use crate::clock::now_ms;
-use crate::config::Config;
+use crate::base::clock::now_ms;
+use crate::base::config::Config;
 use crate::node::Node;
-use crate::placement::observe::Observed;
-use crate::placement::{builds, conversion, purge, reshard, stalls, status};
 
 mod backups;
 mod certificates;
@@ -36,7 +37,7 @@ mod shards;
 mod standby;
 mod survival;
 mod time;
-pub(super) mod tokens;
+pub(crate) mod tokens;
 mod zones;
 
 pub(super) use indexes::Definitions;

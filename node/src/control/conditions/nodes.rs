@@ -1,13 +1,13 @@
 //! The conditions of single nodes: their starts, engines, disks and idempotency keys.
 
-use borough_proto::conditions::{self, Condition, Kind};
-use borough_proto::diagnostics::NodeDiagnostics;
-use borough_proto::http_api::NodeStatus;
+use borough_placement::catalog::engines;
+use borough_placement::observe::size_of_replica;
+use borough_proto::health::conditions::{self, Condition, Kind};
+use borough_proto::health::diagnostics::NodeDiagnostics;
+use borough_proto::rest::http_api::NodeStatus;
 use borough_proto::{NodeId, wire};
 
 use super::Facts;
-use crate::placement::catalog::engines;
-use crate::placement::observe::size_of_replica;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let of_report = |report: &wire::NodeReport| {

@@ -1,6 +1,6 @@
 //! Collections at or near their `maxBytes`. A full partition concerns only its user, so it is no condition.
 
-use borough_proto::conditions::{Condition, Kind, text};
+use borough_proto::health::conditions::{Condition, Kind, text};
 use borough_proto::wire;
 
 use super::Facts;
@@ -10,7 +10,7 @@ const NEAR_PERCENT: u128 = 90;
 const FULL_PERCENT: u128 = 99;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
-    crate::quotas::usage(facts.map, facts.observed).filter_map(of_collection).collect()
+    crate::node::quotas::usage(facts.map, facts.observed).filter_map(of_collection).collect()
 }
 
 fn of_collection((info, max_bytes, bytes): (&wire::CollectionInfo, u64, u64)) -> Option<Condition> {

@@ -1,7 +1,8 @@
 //! Unfinished restores. While its command runs, a restore holds a lease of its own name.
 
-use borough_proto::conditions::{Condition, Kind};
-use borough_proto::wire::{self, in_place_restore::State};
+use borough_proto::health::conditions::{Condition, Kind};
+use borough_proto::wire;
+use borough_proto::wire::in_place_restore::State;
 
 use super::Facts;
 

@@ -1,6 +1,6 @@
 //! Points to the running revival while its shards are unavailable.
 
-use borough_proto::conditions::{Condition, Kind};
+use borough_proto::health::conditions::{Condition, Kind};
 
 use super::Facts;
 

@@ -1,10 +1,10 @@
 //! More shards than a cluster that started small needs, and shards that outgrow the room for their split.
 
-use borough_proto::conditions::{Condition, Kind, text};
+use borough_placement::operations::reshard;
+use borough_placement::operations::reshard::room::Shortage;
+use borough_proto::health::conditions::{Condition, Kind, text};
 
 use super::Facts;
-use crate::placement::reshard;
-use crate::placement::reshard::room::Shortage;
 
 pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let (settings, shards) = (&facts.config.placement, &facts.status.shards);

@@ -1,7 +1,7 @@
 //! A standby that is behind its primary, or whose promotion is unfinished.
 
-use borough_proto::conditions::{Condition, Kind, text};
-use borough_proto::http_api::StandbyInfo;
+use borough_proto::health::conditions::{Condition, Kind, text};
+use borough_proto::rest::http_api::StandbyInfo;
 
 use super::Facts;
 

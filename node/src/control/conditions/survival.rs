@@ -4,12 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use borough_placement::observe::Observed;
+use borough_placement::plan::unreachable_member;
 use borough_proto::NodeId;
-use borough_proto::conditions::{Condition, Impact};
+use borough_proto::health::conditions::{Condition, Impact};
 use borough_proto::wire::{self, NodeState, ReplicaRole};
-
-use crate::placement::observe::Observed;
-use crate::placement::plan::unreachable_member;
 
 #[cfg(test)]
 mod tests;

@@ -1,9 +1,9 @@
 //! Stored times that a wrong clock has put in the future.
 
-use borough_proto::conditions::{Condition, Kind, text};
+use borough_placement::operations::time_repair;
+use borough_proto::health::conditions::{Condition, Kind, text};
 
 use super::Facts;
-use crate::placement::time_repair;
 
 const REPAIR: &str = "make sure that all clocks are right, then run `borough cluster repair-time --wait`";
 

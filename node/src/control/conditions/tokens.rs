@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::conditions::{self, Condition, Kind};
+use borough_proto::health::conditions::{self, Condition, Kind};
 
 use super::Facts;
 

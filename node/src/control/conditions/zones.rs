@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::conditions::{Condition, Kind};
+use borough_proto::health::conditions::{Condition, Kind};
 use borough_proto::wire::NodeState;
 
 use super::Facts;

@@ -1,6 +1,7 @@
 //! A running node whose cluster has data format 6, and a second member that has not registered since.
 
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
+use borough_net::exchange::channel::{ChannelSettings, cluster_client};
+use borough_node_storage::identity::{DataDir, Identity};
 use borough_proto::wire::data_client::DataClient;
 use borough_proto::wire::revivals_client::RevivalsClient;
 use borough_proto::{GroupId, ReplicaId};
@@ -8,11 +9,10 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use super::*;
-use crate::config::EngineKind;
-use crate::environment::Environment;
-use crate::identity::{DataDir, Identity};
+use crate::base::config::EngineKind;
+use crate::base::environment::Environment;
+use crate::base::opening::Progress;
 use crate::lifecycle::{build, server, shutdown, supervise};
-use crate::opening::Progress;
 use crate::raft::proposal;
 use crate::raft::tests::growth::{boxed, config, until};
 use crate::raft::tests::runtime;
@@ -114,7 +114,8 @@ fn a_revival_opens_the_gate_without_a_lost_member() {
 #[test]
 fn a_node_does_not_start_beside_an_older_one_below_format_7() {
     let dir = tempfile::tempdir().unwrap();
-    let lineage = crate::fencing::runs::next(&DataDir::open(dir.path()).unwrap(), None, false).unwrap();
+    let lineage =
+        crate::cluster::fencing::runs::next(&DataDir::open(dir.path()).unwrap(), None, false).unwrap();
     let starts = |format: u32, supported: u32, run: &str, leaving: bool| {
         let version = format!("0.{supported}.0+f{supported}.{run}");
         let nodes = vec![wire::NodeInfo { id: 2, version, ..Default::default() }];

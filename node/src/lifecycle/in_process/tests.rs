@@ -2,18 +2,18 @@
 
 use std::time::Duration;
 
+use borough_net::exchange::channel::{ChannelSettings, Connect, cluster_client};
+use borough_net::exchange::{ForwardSettings, Forwarder, local};
 use borough_proto::ShardId;
-use borough_proto::exchange::channel::{ChannelSettings, Connect, cluster_client};
-use borough_proto::exchange::{ForwardSettings, Forwarder, local};
+use borough_state::tests::{put, unit};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use wire::data_request::Op;
 
 use super::*;
-use crate::config::EngineKind;
+use crate::base::config::EngineKind;
 use crate::raft::tests::growth::{boxed, config, until};
 use crate::raft::tests::runtime;
-use crate::state::tests::{put, unit};
 
 fn read(min_index: Option<u64>) -> wire::Read {
     let key = wire::DocumentKey { collection: 1, id: "a".to_owned(), sort: None };
@@ -82,7 +82,7 @@ fn an_embedded_router_knows_the_key_that_it_shows_to_other_nodes() {
             Box::pin(std::future::pending())
         }
 
-        fn own_key(&self) -> Option<borough_proto::token::Digest> {
+        fn own_key(&self) -> Option<borough_proto::cluster::token::Digest> {
             Some([7; 32])
         }
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use borough_proto::diagnostics::APPLY_DELAY_MAX;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_proto::health::diagnostics::APPLY_DELAY_MAX;
 use borough_proto::{NodeId, wire};
 use openraft::async_runtime::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 use tokio::time::Instant;
 
 use super::Group;
-use crate::fault::defect::{self, Defect};
 
 /// Times one committed entry after another until it is applied.
 #[derive(Default)]

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use borough_node_storage::fault::crash;
+use borough_proto::cluster::membership::{CAUGHT_UP_LAG_MAX, LAG_TARGET, Wait};
 use borough_proto::{NodeId, ReplicaId};
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
@@ -11,9 +13,7 @@ use tokio::time::Instant;
 
 use super::Group;
 use super::messages::TAKE_OVER_MAX;
-use crate::fault::crash;
 use crate::raft::types::{Member, TypeConfig, Vote, log_id};
-use borough_proto::membership::{CAUGHT_UP_LAG_MAX, LAG_TARGET, Wait};
 
 /// How many bytes a learner may lag behind and still become a voter. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;

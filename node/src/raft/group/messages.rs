@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use borough_proto::wire::{self, append_reply::Kind, raft_frame::Body};
+use borough_proto::wire;
+use borough_proto::wire::append_reply::Kind;
+use borough_proto::wire::raft_frame::Body;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{
     AppendEntriesRequest, AppendError, TransferLeaderError, TransferLeaderRequest, VoteRequest, VoteResponse,
@@ -10,10 +12,10 @@ use openraft::raft::{
 use tokio::time::Instant;
 
 use super::Group;
+use crate::raft::transport::validate;
 use crate::raft::types::{
     TypeConfig, Vote, entry, is_blank, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire,
 };
-use crate::raft::validate;
 
 /// How long the target of a leadership transfer waits for the rest of the log, and how often it checks.
 pub(super) const TAKE_OVER_MAX: Duration = Duration::from_millis(500);
@@ -117,7 +119,8 @@ impl Group {
             Body::ReadIndex(request) if request.standing => {
                 let proof = self.standing_proof();
                 // Round up, so that the age is never understated.
-                let age_ms = proof.map_or(0, |(_, age)| borough_proto::units::millis(age).saturating_add(1));
+                let age_ms =
+                    proof.map_or(0, |(_, age)| borough_proto::text::units::millis(age).saturating_add(1));
                 Body::ReadIndexReply(wire::ReadIndexReply { index: proof.map(|(index, _)| index), age_ms })
             }
             Body::ReadIndex(_) => {
@@ -199,7 +202,7 @@ impl Group {
             _ => self.state.lag.lock().hear(committed, self.state.applied(), Instant::now()),
         };
         Body::AppendReply(wire::AppendReply {
-            lag_ms: borough_proto::units::millis_u32(lag),
+            lag_ms: borough_proto::text::units::millis_u32(lag),
             kind: kind.into(),
             matching: None,
             vote: vote.as_ref().map(vote_to_wire),

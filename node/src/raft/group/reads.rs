@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::{GroupId, ReplicaId, wire};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
@@ -12,12 +13,11 @@ use tokio::time::Instant;
 use wire::raft_frame::Body;
 
 use super::{Group, ReadError};
-use crate::clock;
-use crate::fault::defect::{self, Defect};
-use crate::raft::confirm::{Electorate, Leadership, Round};
-use crate::raft::lease::Grant;
-use crate::raft::peers::STALL;
+use crate::base::clock;
+use crate::raft::leadership::confirm::{Electorate, Leadership, Round};
+use crate::raft::leadership::lease::Grant;
 use crate::raft::state_machine::ReplicaState;
+use crate::raft::transport::peers::STALL;
 use crate::raft::types::{TypeConfig, is_blank, parts};
 
 /// How much of its unapplied log a new leader inspects for writes of earlier terms. Blank entries are tiny.

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use borough_node_storage::store::{Batch, Space};
 use borough_proto::{ReplicaId, wire};
 use bytes::Bytes;
 use prost::Message;
@@ -15,7 +16,6 @@ use crate::raft::state_machine::{APPLIED_KEY, SnapshotData};
 use crate::raft::types::{
     SnapshotMeta, StoredMembership, Vote, applied_to_wire, log_id, membership_from_wire,
 };
-use crate::store::{Batch, Space};
 
 const TERM: u64 = 1;
 /// No replica has this id.
@@ -55,7 +55,8 @@ impl Group {
         };
         let position = applied_to_wire(meta.last_log_id.as_ref(), &meta.last_membership).encode_to_vec();
         let batch = Batch { changes: vec![(Bytes::from_static(APPLIED_KEY), Some(position.into()))] };
-        let stored = crate::blocking::run(move || space.apply(batch).and_then(|()| space.flush())).await;
+        let stored =
+            crate::base::blocking::run(move || space.apply(batch).and_then(|()| space.flush())).await;
         stored.map_err(|error| error.to_string())?.map_err(|error| error.to_string())?;
 
         // The first election then waits for its usual timeout, in which the other replicas install their seeds.

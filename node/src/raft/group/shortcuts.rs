@@ -2,14 +2,14 @@
 //!
 //! Whatever feeds a write, a cut or a split must not depend on clocks, and uses `read_index` instead.
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::{ReplicaId, wire};
 use openraft::async_runtime::WatchReceiver;
 
 use super::Group;
 use super::reads::holds;
-use crate::clock;
-use crate::fault::defect::{self, Defect};
-use crate::raft::confirm::{Leadership, Proof};
+use crate::base::clock;
+use crate::raft::leadership::confirm::{Leadership, Proof};
 
 /// What may replace the confirmation of one read.
 #[derive(Debug, Clone, Copy)]

@@ -55,7 +55,7 @@ impl Groups {
         durable.await.map_err(|error| failed(error.to_string()))?;
         let (engine, drains) = (Arc::clone(&self.engine), Arc::clone(&self.drains));
         let opening = move || ReplicaState::open_witness(replica, group, engine, log, drains);
-        let state = crate::blocking::run(opening).await.map_err(|error| failed(error.to_string()))?;
+        let state = crate::base::blocking::run(opening).await.map_err(|error| failed(error.to_string()))?;
         let witness = self.start(state.map_err(|source| OpenError::Store { replica, source })?).await?;
         assert!(self.voter(replica).is_none(), "{replica} of {group} would vote twice, once as a witness");
         self.set_aside.lock().insert(replica, Some(witness));

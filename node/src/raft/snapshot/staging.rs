@@ -10,15 +10,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_node_storage::fault::crash;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{Batch, Sorted, Space, StoreError};
 use bytes::Bytes;
 use tokio::task::{JoinError, JoinHandle};
 
 use super::compression::Payload;
 use super::decode_pairs;
-use crate::blocking;
-use crate::fault::crash;
-use crate::fault::defect::{self, Defect};
-use crate::store::{Batch, Sorted, Space, StoreError};
+use crate::base::blocking;
 
 /// The size of the batches for an engine without tables.
 const BATCH_BYTES: usize = 32 << 10;

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::Space as _;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use openraft::EntryPayload;
@@ -15,10 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{BATCH_BYTES, BATCH_ENTRIES_MAX, ReplicaState};
-use crate::blocking::{Adaptive, LOAD_THREADS, SLOW_LOAD};
-use crate::fault::defect::{self, Defect};
+use crate::base::blocking::{Adaptive, LOAD_THREADS, SLOW_LOAD};
 use crate::raft::types::{decode_payload, proposal_message};
-use crate::store::Space as _;
 
 /// How many batches are loaded, including the one that is being applied. More would push the first keys out of a small
 /// cache before apply reads them.
@@ -103,7 +103,7 @@ impl ReplicaState {
     async fn load_pages(self: Arc<Self>, threads: Arc<Adaptive>) {
         loop {
             let state = Arc::clone(&self);
-            let keys = crate::blocking::run(move || state.next_keys()).await.ok().flatten();
+            let keys = crate::base::blocking::run(move || state.next_keys()).await.ok().flatten();
             let load = |key: Bytes| {
                 let (generation, speed) = (self.space(), Arc::clone(&self.read_ahead.speed));
                 // An error is left for apply to meet.
@@ -148,11 +148,14 @@ impl ReplicaState {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
+    use borough_node_storage::store::{
+        Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError,
+    };
+    use borough_state::parse_key;
+    use borough_state::tests::put;
+
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::parse_key;
-    use crate::state::tests::put;
-    use crate::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
 
     #[derive(Debug, Default)]
     struct Reads {

@@ -6,12 +6,12 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use borough_node_storage::store::snapshot::Spill;
+use borough_node_storage::store::{Engine, Space, SpaceId, StoreError};
 use borough_proto::ReplicaId;
 use parking_lot::Mutex;
 
 use super::ReplicaState;
-use crate::store::snapshot::Spill;
-use crate::store::{Engine, Space, SpaceId, StoreError};
 
 #[derive(Debug)]
 pub(super) struct SpillSpace {
@@ -59,7 +59,7 @@ impl Drop for SpillSpace {
         };
         // A scan may end in an async task, which must not block.
         if tokio::runtime::Handle::try_current().is_ok() {
-            drop(crate::blocking::run(remove));
+            drop(crate::base::blocking::run(remove));
         } else {
             remove();
         }

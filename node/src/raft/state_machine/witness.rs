@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use borough_node_storage::store::{Batch, Engine, MemoryEngine, SpaceId, StoreError, VersionedSpace};
+use borough_node_storage::wal::GroupLog;
 use borough_proto::{GroupId, ReplicaId};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -19,8 +21,6 @@ use prost::Message;
 use super::{APPLIED_KEY, Machine, Position, ReplicaState, read_position};
 use crate::raft::drains::Drains;
 use crate::raft::types::{Reply, StoredMembership, log_id};
-use crate::store::{Batch, Engine, MemoryEngine, SpaceId, StoreError, VersionedSpace};
-use crate::wal::GroupLog;
 
 pub(super) struct Witness {
     /// The applied index at which it started.

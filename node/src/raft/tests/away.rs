@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
+use borough_net::exchange::channel::{ChannelSettings, cluster_client};
 use borough_proto::NodeId;
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 

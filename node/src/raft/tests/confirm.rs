@@ -2,12 +2,12 @@
 
 use std::sync::mpsc;
 
+use borough_node_storage::wal::{Options, VoteRecord};
 use parking_lot::Mutex;
 
 use super::*;
-use crate::raft::confirm::Leadership;
 use crate::raft::group::holds;
-use crate::wal::{Options, VoteRecord};
+use crate::raft::leadership::confirm::Leadership;
 
 #[test]
 fn a_voter_stops_confirming_a_leader_before_its_next_vote_is_durable() {

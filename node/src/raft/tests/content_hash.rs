@@ -1,11 +1,10 @@
 //! Equal replicas have equal hashes on every engine, and different replicas do not.
 
-use borough_proto::replicas::ContentHash;
+use borough_node_storage::store::Batch;
+use borough_proto::cluster::replicas::ContentHash;
 
 use super::*;
 use crate::raft::{ContentHashError, Scrub};
-use crate::state;
-use crate::store::Batch;
 
 const ENGINES: [Option<EngineKind>; 3] = [None, Some(EngineKind::Sled), Some(EngineKind::Fjall)];
 
@@ -63,7 +62,7 @@ fn one_changed_byte_changes_the_hash_until_it_is_restored() {
         let state = open_replica(1, &engine, &wal);
         runtime().block_on(apply(&state, &entries()));
         let before = hash(&state);
-        let key = state::document_key(1, "user-3", None);
+        let key = borough_state::document_key(1, "user-3", None);
         let stored = state.space().space.get(&key).unwrap().unwrap();
         for at in [0, stored.len() / 2, stored.len() - 1] {
             let mut changed = stored.to_vec();

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use borough_proto::exchange::channel::ChannelSettings;
+use borough_net::exchange::channel::ChannelSettings;
+use borough_node_storage::store::{Batch, KeyRange, Scan, Space, SpaceId};
+use borough_state::tests::{MemoryView, apply_group, command, log_strategy, put, unit};
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config as RaftSettings, Raft, SnapshotPolicy};
@@ -18,16 +20,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::map::MapCell;
-use crate::raft::confirm::Confirmer;
+use crate::cluster::map::MapCell;
 use crate::raft::groups::IDLE_AFTER;
+use crate::raft::leadership::confirm::Confirmer;
 use crate::raft::log_storage::LogStorage;
-use crate::raft::network::NetworkFactory;
 use crate::raft::snapshot::SnapshotSender;
+use crate::raft::transport::network::NetworkFactory;
 use crate::raft::types::{Member, TypeConfig};
 use crate::raft::{Group, Groups, Peers, ProposeError};
-use crate::state::tests::{MemoryView, apply_group, command, log_strategy, put, unit};
-use crate::store::{Batch, KeyRange, Scan, Space, SpaceId};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -434,7 +434,7 @@ async fn with_counted_flushes(test: impl AsyncFnOnce(&Groups, &Group, &AtomicUsi
     });
     let dir = tempfile::tempdir().unwrap();
     let wal = open_wal(dir.path());
-    let mut config = crate::config::Config::default();
+    let mut config = crate::base::config::Config::default();
     config.log.purge_after_bytes = 64 << 10;
     let peers = Peers::new(
         Arc::new(MapCell::default()),

@@ -8,9 +8,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_net::exchange::channel::{ChannelSettings, cluster_client};
+use borough_net::exchange::{ForwardSettings, Forwarder};
 use borough_proto::{NodeId, ShardId};
+use borough_state::tests::{put, unit};
 use futures::StreamExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -21,9 +22,8 @@ use wire::{data_reply, data_request};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::*;
-use crate::config::{Config, LimitsConfig};
+use crate::base::config::{Config, LimitsConfig};
 use crate::lifecycle;
-use crate::state::tests::{put, unit};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 const SHARD: ShardId = ShardId(0);

@@ -1,17 +1,17 @@
 //! Installing a snapshot switches generations. A crash before the switch keeps the old data, a crash after it
 //! keeps the new, and the other generation is deleted.
 
-use borough_proto::exchange::channel::ChannelSettings;
+use borough_net::exchange::channel::ChannelSettings;
+use borough_node_storage::store::SpaceId;
+use borough_state::tests::{command, put, unit};
 use openraft::storage::RaftStateMachine;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::config::Config;
-use crate::map::MapCell;
+use crate::base::config::Config;
+use crate::cluster::map::MapCell;
 use crate::raft::{Groups, Peers};
-use crate::state::tests::{command, put, unit};
-use crate::store::SpaceId;
 
 fn entries(ids: std::ops::Range<u64>) -> Vec<Entry> {
     ids.map(|index| {
@@ -151,7 +151,7 @@ fn crash_between_the_switch_and_the_removal_of_the_old_finds_the_new() {
         StateMachine(Arc::clone(&fixture.state)).install_snapshot(&fixture.meta, staged).await.unwrap();
         let left = fixture.engine.open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
         let changes = fixture.old.iter().map(|(key, value)| (key.clone(), Some(value.clone()))).collect();
-        left.apply(crate::store::Batch { changes }).unwrap();
+        left.apply(borough_node_storage::store::Batch { changes }).unwrap();
         left.flush().unwrap();
         let new = fixture.new.clone();
         let (wal, engine, state, _dir) = fixture.restart();

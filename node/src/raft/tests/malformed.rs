@@ -5,8 +5,8 @@ use wire::raft_frame::Body;
 
 use super::quorum::Five;
 use super::*;
+use crate::raft::transport::validate;
 use crate::raft::types::{encode_payload, vote_to_wire};
-use crate::raft::validate;
 
 const FOLLOWER: u64 = 2;
 

@@ -1,5 +1,6 @@
 //! How a node gets the cluster map after it has lost contact with the meta group.
 
+use borough_node_storage::identity::{DataDir, Identity};
 use borough_proto::wire::cluster_server::ClusterServer;
 use borough_proto::{ClusterMap, NodeId};
 use tokio_util::sync::CancellationToken;
@@ -8,8 +9,7 @@ use tokio_util::task::TaskTracker;
 use super::growth::{boxed, config, until};
 use super::*;
 use crate::background::map_sync;
-use crate::environment::Environment;
-use crate::identity::{DataDir, Identity};
+use crate::base::environment::Environment;
 use crate::lifecycle;
 use crate::node::Node;
 use crate::rpc::cluster::ClusterService;

@@ -3,6 +3,8 @@
 
 use std::path::Path;
 
+use borough_node_storage::identity::{DataDir, Identity};
+use borough_node_storage::wal::VoteRecord;
 use borough_proto::{ClusterMap, NodeId};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -10,15 +12,12 @@ use wire::raft_frame::Body;
 
 use super::growth::{Running, boxed, config, generations, until};
 use super::*;
-use crate::Environment;
-use crate::config::Config;
-use crate::identity::{DataDir, Identity};
-use crate::lifecycle;
+use crate::base::config::Config;
+use crate::base::registry::Standing;
 use crate::node::Node;
 use crate::raft::log_storage::durable;
 use crate::raft::types::encode_payload;
-use crate::registry::Standing;
-use crate::wal::VoteRecord;
+use crate::{Environment, lifecycle};
 
 const REPLICA: ReplicaId = ReplicaId(5);
 
@@ -67,9 +66,9 @@ fn a_node_whose_log_is_gone_is_refused() {
         let dir = tempfile::tempdir().unwrap();
         let tasks = TaskTracker::new();
         let running = Running::start(&tasks, config(dir.path(), EngineKind::Sled, &[]));
-        let channel = borough_proto::exchange::channel::ChannelSettings::default();
+        let channel = borough_net::exchange::channel::ChannelSettings::default();
         let channel = channel.lazy(&running.address().await).unwrap();
-        let mut cluster = borough_proto::exchange::channel::cluster_client(channel);
+        let mut cluster = borough_net::exchange::channel::cluster_client(channel);
         cluster.init(wire::InitRequest { shards: 1, replicas: 1, ..Default::default() }).await.unwrap();
         until("the replicas are kept", async || dir.path().join("replicas.json").exists()).await;
         drop(cluster);
@@ -231,8 +230,8 @@ fn only_one_of_two_concurrent_inits_succeeds() {
         };
         let nodes = [start(&dirs[0], listen[0]), start(&dirs[1], listen[1])];
         let client = async |node: &Running| {
-            let channel = borough_proto::exchange::channel::ChannelSettings::default();
-            borough_proto::exchange::channel::cluster_client(channel.lazy(&node.address().await).unwrap())
+            let channel = borough_net::exchange::channel::ChannelSettings::default();
+            borough_net::exchange::channel::cluster_client(channel.lazy(&node.address().await).unwrap())
         };
         let (mut first, mut second) = (client(&nodes[0]).await, client(&nodes[1]).await);
         let request = || wire::InitRequest { shards: 1, replicas: 1, ..Default::default() };

@@ -20,7 +20,13 @@ mod storage_suite;
 use std::path::Path;
 use std::sync::Arc;
 
+use borough_node_storage::store::snapshot::VersionedSpace;
+use borough_node_storage::store::{
+    BufferedEngine, Engine, MemoryEngine, PointInTime, Space, StoreError, open_engine,
+};
+use borough_node_storage::wal::Wal;
 use borough_proto::{GroupId, ReplicaId, wire};
+use borough_state::tests::dump;
 use bytes::Bytes;
 use futures::stream;
 use openraft::storage::RaftStateMachine;
@@ -30,13 +36,9 @@ use super::drains::Drains;
 use super::snapshot::{decode_pairs, encode_pairs};
 use super::state_machine::{ReplicaState, SnapshotData, StateMachine};
 use super::types::{Entry, SnapshotMeta, log_id, proposal};
-use crate::cache::Cache;
-use crate::config::{EngineKind, LogConfig};
+use crate::base::cache::Cache;
+use crate::base::config::{EngineKind, LogConfig};
 use crate::shard::ShardMachine;
-use crate::state::tests::dump;
-use crate::store::snapshot::VersionedSpace;
-use crate::store::{BufferedEngine, Engine, MemoryEngine, PointInTime, Space, StoreError, open_engine};
-use crate::wal::Wal;
 
 const GROUP: GroupId = GroupId(1);
 const OVERLAY_BYTES_MAX: u64 = 64 << 20;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::time::Duration;
 
+use borough_net::exchange::channel::ChannelSettings;
+use borough_node_storage::wal::Options;
 use borough_proto::NodeId;
-use borough_proto::exchange::channel::ChannelSettings;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -22,11 +23,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::*;
-use crate::raft::confirm::Confirmer;
+use crate::raft::leadership::confirm::Confirmer;
 use crate::raft::log_storage::LogStorage;
 use crate::raft::types::{LogId, Member, TypeConfig};
 use crate::raft::{AddressBook, Group, Peers};
-use crate::wal::Options;
 
 type GroupRaft = Raft<TypeConfig, StateMachine>;
 

@@ -1,14 +1,14 @@
 //! Same log, same bytes (I5): on every engine, in whatever batches, and through a snapshot that was taken while
 //! writes went on.
 
+use borough_state::tests::{log_strategy, numbered};
 use proptest::prelude::*;
 use proptest::sample::Index;
 use proptest::test_runner::{Config, TestRunner};
 use tempfile::TempDir;
 
 use super::*;
-use crate::config::EngineKind::{Fjall, Sled};
-use crate::state::tests::{log_strategy, numbered};
+use crate::base::config::EngineKind::{Fjall, Sled};
 
 /// An engine and a log of its own.
 struct Fixture {

@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 
+use borough_net::exchange::channel::ChannelSettings;
+use borough_node_storage::store::Batch;
 use borough_proto::NodeId;
-use borough_proto::exchange::channel::ChannelSettings;
 use futures::{Stream, StreamExt};
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
@@ -18,11 +19,10 @@ use wire::raft_server::{Raft, RaftServer};
 use super::growth::until;
 use super::*;
 use crate::raft::Peers;
-use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
 use crate::raft::snapshot::compression::Payload;
+use crate::raft::transport::peers::AddressBook;
 use crate::raft::types::Vote;
-use crate::store::Batch;
 
 const DOCUMENTS: u32 = 4_000;
 const DOCUMENT_BYTES: usize = 4_000;

@@ -4,8 +4,8 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use borough_net::exchange::channel::ChannelSettings;
 use borough_proto::NodeId;
-use borough_proto::exchange::channel::ChannelSettings;
 use futures::{Stream, StreamExt};
 use openraft::network::RPCOption;
 use openraft::raft::AppendEntriesRequest;
@@ -20,9 +20,9 @@ use wire::raft_server::{Raft, RaftServer};
 
 use super::*;
 use crate::raft::Peers;
-use crate::raft::network::NetworkFactory;
-use crate::raft::peers::AddressBook;
 use crate::raft::snapshot::SnapshotSender;
+use crate::raft::transport::network::NetworkFactory;
+use crate::raft::transport::peers::AddressBook;
 use crate::raft::types::{Member, TypeConfig, Vote};
 
 const HEARTBEAT: Duration = Duration::from_millis(20);

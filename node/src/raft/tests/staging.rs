@@ -2,12 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use borough_node_storage::fault::defect::{Defect, PLANTED};
+use borough_node_storage::store::SpaceId;
+
 use super::sending::{LOST, SMALL_OVERLAY_BYTES, Sent, send};
 use super::*;
-use crate::fault::defect::{Defect, PLANTED};
 use crate::raft::snapshot::compression::Payload;
 use crate::raft::snapshot::staging::{StageError, Staging};
-use crate::store::SpaceId;
 
 const STAGED: SpaceId = SpaceId { replica: ReplicaId(2), generation: 1 };
 /// Less than the values that arrive early, so that tables overlap.
@@ -15,7 +16,7 @@ const LITTLE_BYTES: usize = 1 << 20;
 
 /// On this thread alone, where a planted defect applies.
 fn run<T>(work: impl Future<Output = T>) -> T {
-    crate::blocking::run_inline_on_this_thread();
+    crate::base::blocking::run_inline_on_this_thread();
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(work)
 }
 

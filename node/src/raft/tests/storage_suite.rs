@@ -109,7 +109,8 @@ fn entries_are_read_only_as_they_are_applied() {
         let (_guard, mut storage, machine) = Builder(None).build().await.unwrap();
         let log = machine.0.0.log();
         // Each is a command that fills a page.
-        let record = |index| crate::wal::Record { index, term: 1, payload: vec![1_u8; 600_000].into() };
+        let record =
+            |index| borough_node_storage::wal::Record { index, term: 1, payload: vec![1_u8; 600_000].into() };
         let (done, appended) = crate::raft::log_storage::durable();
         log.append((1..=4).map(record).collect(), done);
         appended.await.unwrap();

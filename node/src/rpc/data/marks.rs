@@ -22,8 +22,9 @@ pub(super) fn discard(mut message: wire::DataRequests) -> wire::DataRequests {
 
 #[cfg(test)]
 mod tests {
+    use borough_state::tests::{command, put, unit};
+
     use super::*;
-    use crate::state::tests::{command, put, unit};
 
     #[test]
     fn a_write_or_a_step_loses_only_its_mark() {

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use borough_proto::{ClusterMap, wire};
+use borough_state::index::Selector;
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, future};
 use tokio::time::{Instant, sleep_until};
@@ -17,7 +18,6 @@ use super::{admit, barrier, read_time, reshard};
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::{Member, Shard};
-use crate::state::index::Selector;
 
 /// The most further shards in one merge (I8).
 const OTHERS_MAX: usize = 63;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use borough_proto::exchange::memory::Reservation;
-use borough_proto::exchange::turn::{Batching, others_first};
+use borough_net::exchange::turn::{Batching, others_first};
+use borough_net::load::memory::Reservation;
 use borough_proto::wire;
 use futures::Stream;
 use parking_lot::Mutex;
@@ -135,7 +135,7 @@ impl Queue {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::exchange::memory::{Amount, MemoryBudget};
+    use borough_net::load::memory::{Amount, MemoryBudget};
     use futures::StreamExt as _;
 
     use super::*;

@@ -6,14 +6,13 @@
 
 use std::sync::Arc;
 
+use borough_net::load::memory::{DOCUMENT_REPLY_BYTES, PAGE_EXCESS_BYTES, expected_of_query, page_bytes};
 use borough_proto::ClusterMap;
-use borough_proto::exchange::memory::{
-    DOCUMENT_REPLY_BYTES, PAGE_EXCESS_BYTES, expected_of_query, page_bytes,
-};
 use borough_proto::limits::PAGE_SIZE_DEFAULT;
-use borough_proto::query::search::has_terms_of;
 use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::{self, Fault, FaultCode};
+use borough_query::planner::search::has_terms_of;
+use borough_state::index::Selector;
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -22,7 +21,6 @@ use super::{barrier, merge, read_failed, read_time, with_deadline};
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::{Shard, Wait};
-use crate::state::index::Selector;
 
 /// The index of the last log entry that a read includes.
 type LogIndex = u64;

@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::{ClusterMap, wire};
 use tokio::sync::{SemaphorePermit, oneshot};
 use tokio::time::{Instant, Sleep};
@@ -21,7 +22,6 @@ use super::{
     Completed, Origin, READY_MAX, RequestMemory, Served, admit, allows_lease, deadline, is_linearizable,
     knows, read_failed, read_fault, read_time, read_timed_out, with_deadline,
 };
-use crate::fault::defect::{self, Defect};
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::{Clock, ReadNow, Shard, Wait};

@@ -6,9 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::mux::CallError;
-use borough_proto::exchange::pool::{Pool, PoolSettings};
-use borough_proto::wire::{self, Fault, FaultCode, data_request::Op};
+use borough_net::exchange::mux::CallError;
+use borough_net::exchange::pool::{Pool, PoolSettings};
+use borough_proto::wire::data_request::Op;
+use borough_proto::wire::{self, Fault, FaultCode};
 use borough_proto::{NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use borough_proto::exchange::caller;
+use borough_net::load::caller;
 use borough_proto::wire::{self, FaultCode};
 use borough_proto::{ClusterMap, ShardId};
 use tokio::time::{Instant, timeout_at};
 
 use super::{Answer, RequestMemory, Served, serve_here};
 use crate::node::Node;
-use crate::reshard::forward::Forward;
+use crate::operations::reshard::forward::Forward;
 
 /// A log index that no replica reaches. It is the largest that the TypeScript client accepts in a session token.
 const UNREACHABLE: u64 = (1 << 53) - 1;

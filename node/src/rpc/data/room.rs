@@ -1,12 +1,13 @@
-//! The memory for one data request and its reply (I8). [`borough_proto::exchange::memory`] explains credits.
+//! The memory for one data request and its reply (I8). [`borough_net::load::memory`] explains credits.
 //!
 //! A read is tried within the memory that is at hand. If its result is larger, it stops early, drops what it has, and
 //! is repeated once that much is reserved: by this node, and before that by the caller.
 
-use borough_proto::exchange::memory::{
+use borough_net::load::memory::{
     Amount, Limit, Reservation, Rule, SMALL_BYTES_MAX, decoded_bytes, wait_until,
 };
-use borough_proto::wire::{self, Fault, FaultCode, data_request::Op};
+use borough_proto::wire::data_request::Op;
+use borough_proto::wire::{self, Fault, FaultCode};
 use prost::Message as _;
 use tokio::time::Instant;
 

@@ -4,10 +4,12 @@ use std::net::SocketAddr;
 use std::slice;
 use std::time::Duration;
 
-use borough_proto::exchange::channel::{ChannelSettings, cluster_client, data_client};
-use borough_proto::exchange::{ForwardSettings, Forwarder, local};
-use borough_proto::metrics::recorder;
+use borough_net::exchange::channel::{ChannelSettings, cluster_client, data_client};
+use borough_net::exchange::{ForwardSettings, Forwarder, local};
+use borough_net::metrics::recorder;
 use borough_proto::{ClusterMap, GroupId, ReplicaId, ShardId, wire};
+use borough_state::tests::{command, merge, put, unit};
+use borough_state::txn::step_unit;
 use futures::stream;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -22,16 +24,14 @@ use wire::data_request::Op;
 use wire::{FaultCode, OpStatus, Outcome};
 
 use super::{RequestMemory, allows_lease, read_failed, serve_write};
-use crate::config::{Config, EngineKind};
+use crate::base::config::{Config, EngineKind};
+use crate::base::opening::Progress;
 use crate::lifecycle::InProcess;
-use crate::opening::Progress;
 use crate::raft::proposal;
 use crate::raft::tests::growth::{Running, boxed, config, until};
 use crate::raft::tests::runtime;
 use crate::shard::tests::Alone;
 use crate::shard::{Clock, Shard, Wait};
-use crate::state::tests::{command, merge, put, unit};
-use crate::state::txn::step_unit;
 use crate::transactions::{self, Leader};
 
 const SHARDS: u32 = 4;
@@ -471,7 +471,7 @@ async fn requests_in_flight_on_a_replica_that_moves_away_are_sent_elsewhere() {
         shard.index_scan(&count, 1, Wait::ForOutcomes(Clock::Leader)).await.map_err(read_failed).err(),
         transactions::write(leader, write, deadline).await.err(),
         // Pulls, backups and splits read this way.
-        transactions::scan(leader, |storage| crate::state::load_header(&storage.space)).await.err(),
+        transactions::scan(leader, |storage| borough_state::load_header(&storage.space)).await.err(),
     ];
     let faults = faults.map(|fault| fault.map(|fault| (fault.code(), fault.outcome())));
     assert_eq!(faults, [Some((FaultCode::NotLeader, Outcome::NotApplied)); 5]);

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use borough_net::exchange::trace::{Context, OPERATIONS, Span, SpanKind, operation};
 use borough_proto::ShardId;
-use borough_proto::exchange::trace::{Context, OPERATIONS, Span, SpanKind, operation};
 use borough_proto::wire::{self, FaultCode, data_reply};
 use tokio::time::Instant;
 
+use crate::cluster::traffic::{Ending, Traffic};
 use crate::node::Node;
 use crate::raft::timeline::{Stage, Timeline};
-use crate::traffic::{Ending, Traffic};
 
 pub(super) struct Tracked {
     traffic: Arc<Traffic>,

@@ -2,12 +2,12 @@
 
 use std::iter;
 
-use borough_proto::run::Run;
+use borough_proto::cluster::run::Run;
 use borough_proto::wire::data_request::Op;
 use borough_proto::{ClusterMap, GroupId, NodeId, ShardId, wire};
 
 use super::is_linearizable;
-use crate::fault::planted;
+use crate::base::fault::planted;
 use crate::node::Node;
 
 /// Replaces the vouches of a request that is about to be sent. Call it for each attempt.
@@ -48,7 +48,7 @@ pub(super) fn discard(mut message: wire::DataRequests) -> wire::DataRequests {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::run::Lineage;
+    use borough_proto::cluster::run::Lineage;
 
     use super::*;
 

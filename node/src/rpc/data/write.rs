@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
-use borough_proto::cluster_map::required_epoch;
-use borough_proto::exchange::costly::check_request;
+use borough_net::load::costly::check_request;
+use borough_proto::cluster::format;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::data_reply::Result as Answer;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::subscription_call::Call;
 use borough_proto::wire::{self, Fault, FaultCode};
-use borough_proto::write::delete_all;
-use borough_proto::{ClusterMap, CollectionId, format};
+use borough_proto::{ClusterMap, CollectionId};
+use borough_query::writes::write::delete_all;
+use borough_state::index::{Indexes, Survey};
 use prost::Message as _;
 use tokio::time::Instant;
 
@@ -18,9 +19,7 @@ use super::RequestMemory;
 use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
-use crate::state;
-use crate::state::index::{Indexes, Survey};
-use crate::subscriptions::Subscription;
+use crate::transactions::subscriptions::Subscription;
 use crate::transactions::{self, Host, Leader, backfill, erase, participant};
 
 pub(super) async fn serve_write(
@@ -31,7 +30,7 @@ pub(super) async fn serve_write(
     mut command: wire::Command,
     deadline: Instant,
 ) -> Result<(Answer, u64), Fault> {
-    let checked = check_request(command.encoded_len(), deadline, || state::validate(&command)).await;
+    let checked = check_request(command.encoded_len(), deadline, || borough_state::validate(&command)).await;
     let late =
         |detail| Fault::new(FaultCode::DeadlineExceeded, detail).with_outcome(wire::Outcome::NotApplied);
     checked.map_err(|error| late(error.detail))?.map_err(|detail| Fault::new(FaultCode::Invalid, detail))?;
@@ -51,10 +50,10 @@ pub(super) async fn serve_write(
         // Repeating a read is harmless, and a session would store its documents.
         command.session = None;
     }
-    if let Some(reply) = crate::idempotency::misplaced_claim(map, leader.id(), &command) {
+    if let Some(reply) = crate::transactions::idempotency::misplaced_claim(map, leader.id(), &command) {
         return Ok((Answer::Write(reply), 0));
     }
-    crate::idempotency::admit(map, &leader.shard, &mut command)?;
+    crate::transactions::idempotency::admit(map, &leader.shard, &mut command)?;
     room.require(leader.shard.reply_bytes(map, &command).await, deadline).await?;
     if let Some(op) =
         command.units.first_mut().and_then(|unit| unit.ops.first_mut()).filter(|op| op.in_steps().is_some())
@@ -206,18 +205,19 @@ pub(super) async fn serve_steps(
 mod tests {
     use std::time::Duration;
 
-    use borough_proto::http_api::DeleteAllRequest;
+    use borough_proto::cluster::cluster_map::required_epoch;
+    use borough_proto::rest::http_api::DeleteAllRequest;
     use borough_proto::wire::OpStatus;
     use borough_proto::wire::index_task::Task;
+    use borough_state::tests::{command, delete, put, unit};
 
     use super::*;
     use crate::shard::tests::Alone;
-    use crate::state::tests::{command, delete, put, unit};
     use crate::transactions::background_deadline;
 
     #[test]
     fn a_deletion_passes_only_if_its_cascades_were_checked() {
-        let mut shard = state::tests::Shard::default();
+        let mut shard = borough_state::tests::Shard::default();
         // Deletions cascade from collection 1 to 2, and from there to 3.
         for (id, collection) in [(8, 2), (9, 3)] {
             let on_delete = wire::reference::OnDelete::Cascade.into();
@@ -303,8 +303,7 @@ mod tests {
             Arc::new(ClusterMap::try_from(map).unwrap())
         };
         let (old, new) = (map(1, &[1, 2]), map(2, &[1]));
-        let mut request = DeleteAllRequest::default();
-        request.erase = true;
+        let request = DeleteAllRequest { erase: true };
         let (_, erase) = delete_all::unit_with(&new, delete_all::Scope::Known, "a", None, request).unwrap();
         let mut sent = command(0, vec![erase]);
         sent.map_epoch = required_epoch(&new, &sent.units);

@@ -1,18 +1,21 @@
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+use borough_node_storage::fault::defect::{Defect, PLANTED};
+use borough_node_storage::store::snapshot::VersionedSpace;
+use borough_node_storage::store::{
+    Batch, Engine as _, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError,
+};
 use borough_proto::{ReplicaId, wire};
+use borough_state::tests::{command, merge, put, unit};
+use borough_state::{decode_document, document_key, parse_key};
 use bytes::Bytes;
 use prost::Message as _;
 
-use crate::cache::Cache;
-use crate::fault::defect::{Defect, PLANTED};
+use crate::base::cache::Cache;
 use crate::raft::Machine as _;
 use crate::shard::ShardMachine;
-use crate::state::tests::{command, merge, put, unit};
-use crate::state::{decode_document, document_key, parse_key};
-use crate::store::snapshot::VersionedSpace;
-use crate::store::{Batch, Engine as _, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
 
 #[derive(Debug)]
 struct Disk {

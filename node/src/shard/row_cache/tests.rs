@@ -1,11 +1,11 @@
 //! Scans through the cache, compared with scans of the space.
 
+use borough_node_storage::store::{Engine as _, MemoryEngine, SpaceId};
 use borough_proto::ReplicaId;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::store::{Engine as _, MemoryEngine, SpaceId};
 
 struct Fixture {
     cache: Cache,
@@ -22,7 +22,7 @@ impl Fixture {
     fn change(&self, key: Bytes, value: Option<Vec<u8>>) {
         let batch = Batch { changes: vec![(key, value.map(Bytes::from))] };
         self.rows.before_batch(&self.cache, &self.space, &batch);
-        crate::store::Space::apply(&self.space, batch).unwrap();
+        borough_node_storage::store::Space::apply(&self.space, batch).unwrap();
     }
 
     /// Checks the first `rows` of a scan, and returns how often it has read the engine.

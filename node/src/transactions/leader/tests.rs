@@ -1,9 +1,10 @@
 //! The bound on unapplied work, at a leader whose log takes a second of a paused clock to write.
 
+use borough_state::tests::{command, given, merge, put, unit};
+use borough_state::txn::step_unit;
+
 use super::*;
 use crate::shard::tests::Alone;
-use crate::state::tests::{command, given, merge, put, unit};
-use crate::state::txn::step_unit;
 
 const EVE: u64 = 1;
 const BOB: u64 = 2;
@@ -85,7 +86,7 @@ async fn only_costly_writes_wait_for_the_entries_of_an_earlier_leader() {
     // Raft does not know of these, so they stay unapplied.
     let log = alone.shard.group.state.log();
     let (term, last) = log.last().unwrap();
-    let blank = |term, index| crate::wal::Record { term, index, payload: vec![0_u8].into() };
+    let blank = |term, index| borough_node_storage::wal::Record { term, index, payload: vec![0_u8].into() };
     log.append(vec![blank(term, last + 1), blank(term + 1, last + 2)], Box::new(|_| {}));
     assert_eq!(attempt(&alone, EVE, costly(), LONG).await, Err((FaultCode::Contended, Outcome::NotApplied)));
     assert!(!alone.shard.is_behind_inherited(1));

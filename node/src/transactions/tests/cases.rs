@@ -4,18 +4,20 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, ensure};
-use borough_proto::wire::{self, FaultCode, OpStatus, Outcome, Txn, index_task::Task, step::Kind};
+use borough_node_storage::fault::defect::{Defect, PLANTED};
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, FaultCode, OpStatus, Outcome, Txn};
+use borough_state::UNITS_MAX;
+use borough_state::tests::{check, command, put, statuses, ttl, unit};
+use borough_state::txn::{locks_of, step_unit};
 use prost::Message;
 
 use super::cluster::{Cluster, Replica, SHARDS, in_ms, sleep_ms};
 use super::workload::{
     EMAIL_INDEX, call, create_index, email_index, locked_read, maintain_indexes, read, recover, simulate,
 };
-use crate::fault::defect::{Defect, PLANTED};
 use crate::shard::locks::Purpose;
-use crate::state::UNITS_MAX;
-use crate::state::tests::{check, command, put, statuses, ttl, unit};
-use crate::state::txn::{locks_of, step_unit};
 use crate::transactions::{Host, backfill, coordinator, recovery};
 
 const ADA: &str = r#"{"email":"ada"}"#;
@@ -264,7 +266,7 @@ async fn only_the_final_value_of_a_document_must_be_unique() {
 
 #[test]
 fn a_locked_read_is_bounded_and_cannot_write() {
-    let validate = |ops| crate::state::validate(&command(0, vec![unit(ops)]));
+    let validate = |ops| borough_state::validate(&command(0, vec![unit(ops)]));
     validate(vec![locked_read("a"), locked_read("b")]).unwrap();
     assert!(validate(vec![locked_read("a"), put("b", "{}")]).unwrap_err().contains("cannot have writes"));
     let action = Some(wire::op::Action::Check(wire::Check { return_bytes_max: u32::MAX }));

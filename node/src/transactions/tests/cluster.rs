@@ -2,12 +2,17 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, step::Kind};
-use borough_proto::{ClusterMap, ReplicaId, ShardId, format, key};
+use borough_node_storage::store::{Engine, MemoryEngine, SpaceId, StoreError, VersionedSpace};
+use borough_proto::cluster::{format, key};
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, Fault, FaultCode, Outcome};
+use borough_proto::{ClusterMap, ReplicaId, ShardId};
+use borough_state::tests::command;
 use bytes::Bytes;
 use futures::FutureExt;
 use parking_lot::Mutex;
@@ -20,11 +25,9 @@ use tokio_util::task::TaskTracker;
 
 use super::invariants;
 use super::oracle::Oracle;
-use crate::cache::Cache;
+use crate::base::cache::Cache;
 use crate::raft::{Generation, Machine, Reply};
 use crate::shard::{Clock, ShardMachine, holders_of};
-use crate::state::{self, tests::command};
-use crate::store::{Engine, MemoryEngine, SpaceId, StoreError, VersionedSpace};
 use crate::transactions::{Entry, Host, participant, shard_of, write};
 
 pub const SHARDS: usize = 3;
@@ -70,7 +73,7 @@ impl Replica {
 
     /// The stored document, even if it has expired.
     pub fn stored(&self, key: &wire::DocumentKey) -> Option<wire::Document> {
-        state::read(&self.storage.space, key, 0).unwrap()
+        borough_state::read(&self.storage.space, key, 0).unwrap()
     }
 }
 
@@ -100,7 +103,7 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(seed: u64) -> Arc<Self> {
-        crate::blocking::run_inline_on_this_thread();
+        crate::base::blocking::run_inline_on_this_thread();
         let info = |(id, (first, last))| wire::ShardInfo { id, first, last, ..Default::default() };
         let map = wire::ClusterMap {
             format: format::CURRENT,

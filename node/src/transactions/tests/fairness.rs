@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Result, bail, ensure};
+use borough_state::tests::{command, put, unit};
 use futures::future::try_join_all;
 use tokio::time::{Instant, timeout_at};
 
 use super::cluster::{Cluster, SHARDS, in_ms, sleep_ms};
 use super::workload::simulate;
-use crate::state::tests::{command, put, unit};
 
 /// Writes the documents in one transaction, and retries as a router does.
 async fn transact(

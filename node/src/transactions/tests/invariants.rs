@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use anyhow::{Result, ensure};
-use borough_proto::query::row::{claim_of, claim_owner};
 use borough_proto::wire;
+use borough_query::index::row::{claim_of, claim_owner};
+use borough_state::index::Index;
+use borough_state::index::audit::Audit;
+use borough_state::stored_key;
+use borough_state::tests::dump;
 
 use super::cluster::{Cluster, Leader, SHARDS, Shard};
 use super::oracle::Oracle;
 use super::workload::{EMAIL_INDEX, key};
-use crate::state::index::{Index, audit::Audit};
-use crate::state::{self, stored_key, tests::dump};
 use crate::transactions::Host;
 
 fn is_being_written(leader: &Leader, key: &wire::DocumentKey) -> bool {
@@ -32,7 +34,8 @@ pub fn after_entry(leader: &Leader, oracle: &mut Oracle) -> Result<()> {
         if is_being_written(leader, &key) {
             continue;
         }
-        let (stored, expected) = (state::read(&leader.storage().space, &key, time_ms)?, oracle.live(&key.id));
+        let (stored, expected) =
+            (borough_state::read(&leader.storage().space, &key, time_ms)?, oracle.live(&key.id));
         ensure!(
             stored.as_ref().map(|found| found.version) == expected.map(|found| found.version),
             "{} is {stored:?}, not {expected:?}",

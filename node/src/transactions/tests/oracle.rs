@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use borough_proto::ClusterMap;
-use borough_proto::wire::{self, OpStatus, op::Action};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, OpStatus};
+use borough_state::tests::naive_merge;
 use serde_json::{Value, json};
 
 use super::cluster::SHARDS;
-use crate::state::tests::naive_merge;
 use crate::transactions::shard_of;
 
 #[derive(Debug, PartialEq)]

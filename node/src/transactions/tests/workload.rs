@@ -6,7 +6,10 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_proto::ShardId;
-use borough_proto::wire::{self, Outcome, op::Action};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, Outcome};
+use borough_state::SweepLimits;
+use borough_state::tests::{check, command, delete, given, merge, op, put, ttl, unit};
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -14,8 +17,6 @@ use serde_json::{Value, json};
 
 use super::cluster::{Cluster, Leader, SHARDS, in_ms, sleep_ms};
 use super::invariants;
-use crate::state::tests::{check, command, delete, given, merge, op, put, ttl, unit};
-use crate::state::{self, SweepLimits};
 use crate::transactions::{Host, backfill, claims, recovery};
 
 pub const EMAIL_INDEX: u32 = 2;
@@ -199,9 +200,16 @@ fn start_background(cluster: &Arc<Cluster>) {
     repeat(cluster, 500, |leader| async move { recovery::close_records(&leader).await });
     repeat(cluster, 2000, |leader| async move {
         let (header, limits) = (leader.machine().header(), SweepLimits::new(u64::MAX).documents_only());
-        let sweep =
-            state::sweep_due(&leader.storage().space, &header, leader.now_ms(), limits, None, false, &[])
-                .unwrap();
+        let sweep = borough_state::sweep_due(
+            &leader.storage().space,
+            &header,
+            leader.now_ms(),
+            limits,
+            None,
+            false,
+            &[],
+        )
+        .unwrap();
         leader.propose(&mut wire::Command { sweep, ..Default::default() }, in_ms(1000)).await
     });
     repeat(cluster, 150, |Leader { cluster, shard, .. }| async move {
@@ -251,8 +259,8 @@ async fn come_to_rest(cluster: &Arc<Cluster>, ids: &[String]) -> Result<()> {
     eventually(async || {
         for shard in 0..SHARDS {
             let storage = cluster.leader(shard).storage();
-            for (listed, _) in state::index::violations(&storage.space, EMAIL_INDEX, &[], 100)? {
-                let repaired = write(delete(&state::parse_key(&listed).unwrap().id)).await;
+            for (listed, _) in borough_state::index::violations(&storage.space, EMAIL_INDEX, &[], 100)? {
+                let repaired = write(delete(&borough_state::parse_key(&listed).unwrap().id)).await;
                 cluster.oracle.lock().report(repaired.map(drop));
             }
         }

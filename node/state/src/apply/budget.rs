@@ -8,8 +8,8 @@
 #[cfg(test)]
 mod tests;
 
+use borough_proto::data::work::Work;
 use borough_proto::wire::{self, OpStatus};
-use borough_proto::work::Work;
 
 use super::refusal::Refusal;
 use crate::status;

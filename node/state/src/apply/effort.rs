@@ -1,11 +1,13 @@
-//! Estimates the [effort](borough_proto::work::effort) of an entry before it is applied, so that the node can keep a
+//! Estimates the [effort](borough_proto::data::work::effort) of an entry before it is applied, so that the node can keep a
 //! costly one off its async runtime. This has no effect on the state.
 
 use std::collections::BTreeMap;
 
-use borough_proto::wire::{self, op::Action, step::Kind};
-use borough_proto::work::effort::{INLINE_EFFORT_MAX, comparisons_of, effort_of, passes_of};
-use borough_proto::{limits, update};
+use borough_proto::data::work::effort::{INLINE_EFFORT_MAX, comparisons_of, effort_of, passes_of};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::step::Kind;
+use borough_proto::{limits, wire};
+use borough_query::writes::update;
 
 use crate::index::Indexes;
 use crate::{Apply, View, keys};
@@ -21,7 +23,6 @@ const TARGET_LOOKUP: usize = 512;
 
 impl<V: View + ?Sized> Apply<'_, V> {
     /// The effort of applying `command` next. It stops counting once that is too much for the runtime.
-    #[doc(hidden)]
     pub fn effort(&mut self, command: &wire::Command) -> usize {
         let has_task = command.sweep.is_some() || command.index_task.is_some() || command.install.is_some();
         if has_task || self.shard.applied.is_none() {
@@ -31,7 +32,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     /// The bytes that this batch has written so far, including those that it has replaced or rolled back.
-    #[doc(hidden)]
     pub fn written_bytes(&self) -> usize {
         self.overlay.changed_bytes
     }

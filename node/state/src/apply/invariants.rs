@@ -3,9 +3,9 @@
 //! Each check compares the state after the entry with the state before it. So it holds for any command and any stored
 //! data, even damaged data (I10).
 
+use borough_node_storage::fault::defect;
 use borough_proto::wire;
 
-use crate::fault::defect;
 use crate::reshard::Phase;
 use crate::{Apply, Header, View};
 

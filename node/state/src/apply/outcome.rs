@@ -4,11 +4,14 @@
 
 use std::collections::HashMap;
 
-use borough_proto::wire::{self, OpStatus, op::Action, step::Kind};
-use borough_proto::{limits, update};
+use borough_node_storage::store::StoreError;
+use borough_proto::limits;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, OpStatus};
+use borough_query::writes::update;
 use bytes::Bytes;
 
-use crate::store::StoreError;
 use crate::{View, keys, refused_at, status};
 
 /// The largest outcome, in bytes: the message size limit, less room for the rest of the message.

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
+use borough_node_storage::store::{KeyRange, StoreError};
 use bytes::Bytes;
 
 use crate::View;
-use crate::store::{KeyRange, StoreError};
 
 /// What a key holds in this batch: `Some(None)` is removed, `None` is not touched.
 type Change = Option<Option<Bytes>>;

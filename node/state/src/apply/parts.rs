@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire;
 use bytes::Bytes;
 
@@ -16,7 +17,6 @@ use crate::dedup::sessions::Sessions;
 use crate::documents::quota::UnitGrowth;
 use crate::documents::size::{PARTITIONS_STEP_BYTES, Sizes};
 use crate::index::{Cascaded, Indexes, Notes};
-use crate::store::StoreError;
 use crate::subscriptions::{Queues, Windows};
 use crate::txn::{Event, Table};
 use crate::{Header, Swept, View};

@@ -32,7 +32,6 @@ struct UnitOutline {
 
 /// The keys of the documents, idempotency records, claims and targets that an encoded `command` names. Keys that apply
 /// finds only through stored data, such as those of a cascade, are not included.
-#[doc(hidden)]
 pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
     let command = Outline::decode(command).unwrap_or_default();
     let document = |collection: u32, id: &str, sort: Option<&str>| {

@@ -1,9 +1,9 @@
 //! Why an operation, a unit or a whole entry is not applied. A refusal travels as an error, but is a normal outcome.
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire;
 
 use crate::keys;
-use crate::store::StoreError;
 
 /// Why a unit is rolled back.
 #[derive(Debug)]

@@ -4,11 +4,12 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::document::{flags, inspect};
-use borough_proto::query::global;
-use borough_proto::wire::{self, op::Action};
-use borough_proto::work::{BUDGET_DEFAULT, Work};
-use borough_proto::{limits, update};
+use borough_proto::data::document::{flags, inspect};
+use borough_proto::data::work::{BUDGET_DEFAULT, Work};
+use borough_proto::wire::op::Action;
+use borough_proto::{limits, wire};
+use borough_query::index::global;
+use borough_query::writes::update;
 
 /// Most units in one command.
 pub const UNITS_MAX: usize = 1024;
@@ -160,7 +161,9 @@ fn validate_op(op: &wire::Op, parsing: &Work) -> Result<(), String> {
         // Whether a patch applies depends on the document, so apply decides that.
         Some(Action::Merge(merge)) => at_most("patch", merge.patch.len(), limits::DOCUMENT_BYTES_MAX),
         Some(Action::Delete(_) | Action::Check(_)) => Ok(()),
-        Some(Action::Add(add)) => borough_proto::add::validate(add).map_err(|invalid| invalid.to_string()),
+        Some(Action::Add(add)) => {
+            borough_query::writes::add::validate(add).map_err(|invalid| invalid.to_string())
+        }
         Some(Action::Reindex(_)) | None => Err("missing or unsupported action".to_owned()),
     }
 }

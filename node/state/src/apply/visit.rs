@@ -2,10 +2,10 @@
 
 use std::ops::Bound;
 
+use borough_node_storage::store::{KeyRange, StoreError};
 use bytes::Bytes;
 
 use crate::documents::read;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View};
 
 // All replicas must agree on these limits.

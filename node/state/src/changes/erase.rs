@@ -4,14 +4,14 @@
 //! nothing without its document, so it gets the kind `Erased`: feeds skip it, and backups read it as a deletion. If the
 //! write had replaced an expired document, that expiry remains an event.
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
 
 use super::decode;
 use crate::maintenance::erase::ErasureTarget;
-use crate::store::StoreError;
 use crate::subscriptions::{backup, has_event};
 use crate::{Apply, View, dedup};
 

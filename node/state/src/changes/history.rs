@@ -9,7 +9,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, HashRange, Hold};
 use bytes::Bytes;
 use prost::Message;
@@ -20,7 +21,6 @@ use super::retention::Outline;
 use super::{Rule, Rules, decode, hash_of, position_of};
 use crate::apply::{bytes_u64, subtract};
 use crate::documents::size::Usage;
-use crate::store::StoreError;
 use crate::{Apply, Header, View};
 
 /// A source passes on at most this many parts whose records are gone. Otherwise they become one, in which all positions

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use prost::Message;
 
 // All replicas must agree on these two: they are part of the log's meaning.

@@ -1,13 +1,13 @@
 //! Reads pages of change records.
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+use borough_proto::data::positions::{BadPositions, HashRange, Positions};
 use borough_proto::limits::{PAGE_BYTES_MAX, PAGE_SIZE_MAX};
-use borough_proto::positions::{BadPositions, HashRange, Positions};
 use borough_proto::wire::{self, ChangeFilter, ChangeKind, ChangeRecord};
 use prost::Message;
 
 use super::{Rule, Rules, decode, record_range};
-use crate::fault::defect::{self, Defect};
-use crate::store::StoreError;
 use crate::{Apply, Header, View};
 
 /// The most bytes of records that one page skips, and that apply reads at once.

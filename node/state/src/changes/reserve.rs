@@ -15,7 +15,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, ChangeFilter};
 use bytes::Bytes;
 use prost::Message;
@@ -26,7 +27,6 @@ use super::read::page_of;
 use super::retention::Outline;
 use super::{Query, Rules, decode, hash_of, position_of, record_range};
 use crate::apply::bytes_u64;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, Header, View, keys};
 
 /// A position and its time.
@@ -143,7 +143,6 @@ fn reserved_range(collection: u32, after: u64, through: u64) -> KeyRange {
 
 impl Rules {
     /// The bytes of all reserves.
-    #[doc(hidden)]
     pub fn reserved_bytes(&self) -> u64 {
         self.reserves.iter().flat_map(|reserves| reserves.collections.values()).map(|own| own.bytes).sum()
     }
@@ -171,13 +170,11 @@ impl Rules {
     }
 
     /// The position up to which the records of one read have left the log. These rules come from [`Self::for_read`].
-    #[doc(hidden)]
     pub fn trimmed_through(&self, header: &Header) -> u64 {
         header.changes_trimmed.max(self.trimmed.map_or(0, |part| part.since))
     }
 
     /// These rules with the state that reserves have in `newer`.
-    #[doc(hidden)]
     pub fn with_reserves_of(&self, newer: &Self) -> Self {
         let mut rules = Self { reserves: newer.reserves.clone(), ..self.clone() };
         // The reserve of a collection that is no longer recorded is removed without a trace.

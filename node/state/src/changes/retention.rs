@@ -3,7 +3,8 @@
 //! Writes trim as they add, so the size limits hold at any write rate. The leader proposes only what time makes due.
 //! Scans start at `Header::changes_trimmed` and never visit the tombstones before it.
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::{self, Hold};
 use bytes::Bytes;
@@ -15,7 +16,6 @@ use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, position_of, record_range};
 use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, begin_trial, bytes_u64};
-use crate::store::StoreError;
 use crate::{Header, SLOT_MAX, View, keys};
 
 // All replicas must agree on these two limits: they are part of the log's meaning.

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::{self, Images};
 use bytes::Bytes;
 use prost::Message;
 
 use super::history::History;
 use super::reserve::Reserves;
-use crate::store::StoreError;
 use crate::{Apply, Header, View, keys};
 
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
@@ -60,7 +60,6 @@ impl Rules {
     }
 
     /// The number by which the shard's limits are multiplied. It is 1 unless the cluster started small.
-    #[doc(hidden)]
     pub fn limit_factor(&self) -> u32 {
         self.limits.map_or(1, |limits| limits.factor.clamp(1, borough_proto::limits::LIMIT_FACTOR_MAX))
     }

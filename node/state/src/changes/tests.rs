@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format;
-use borough_proto::positions::{HashRange, Positions};
+use borough_proto::cluster::format;
+use borough_proto::data::positions::{HashRange, Positions};
 use borough_proto::wire::hold_change::Action;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::{ChangeFilter, ChangeTask, Images};

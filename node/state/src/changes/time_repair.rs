@@ -1,5 +1,6 @@
 //! The part of a time repair that concerns change records and holds. Format 5.
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::{ChangeRecord, Hold};
 use bytes::Bytes;
 use prost::Message;
@@ -7,7 +8,6 @@ use prost::Message;
 use super::decode;
 use super::retention::holds_in;
 use crate::maintenance::time_repair::Repair;
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 impl<V: View + ?Sized> Apply<'_, V> {

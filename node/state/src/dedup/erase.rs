@@ -2,14 +2,14 @@
 //!
 //! The rest of each record stays, because a retry of its request would otherwise be applied a second time.
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
 
 use super::KeyRecord;
 use crate::maintenance::erase::ErasureTarget;
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 impl KeyRecord {

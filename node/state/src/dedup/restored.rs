@@ -10,7 +10,7 @@
 #[cfg(test)]
 mod tests;
 
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, IdRange};
 
 use super::KeyRecord;

@@ -9,13 +9,13 @@
 use std::ops::Bound;
 use std::time::Duration;
 
-use borough_proto::format::Feature;
-use borough_proto::idempotency::only_delete;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::idempotency::only_delete;
 use borough_proto::{limits, wire};
 
 use super::usage;
 use crate::maintenance::expire::{SWEPT_BYTES_MAX, before};
-use crate::store::StoreError;
 use crate::{Apply, Header, View, damaged, keys};
 
 /// The most records, and the most documents, that one sweep drops. All replicas must agree on it (I5).

@@ -8,14 +8,14 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::overlay::Overlay;
 use crate::maintenance::erase::ErasureTarget;
-use crate::store::StoreError;
 use crate::{Header, SESSION_SPAN_MAX, View, damaged, keys};
 
 const PAGE_SEQUENCES: u64 = 64;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::wire::HashRange;
 use borough_proto::wire::reshard_task::Task;
 use proptest::prelude::*;
@@ -302,7 +302,7 @@ impl Cluster {
             shard.apply(current(wire::Command { install, raise, ..Default::default() }));
             (HashRange { first, last }, shard)
         };
-        self.shards = borough_proto::key::ranges(count).into_iter().map(restored).collect();
+        self.shards = borough_proto::cluster::key::ranges(count).into_iter().map(restored).collect();
     }
 }
 

@@ -2,10 +2,10 @@
 //!
 //! The result is that of adding to one field after another. Fields that cannot affect each other share one rewrite.
 
-use borough_proto::decimal::Decimal;
+use borough_proto::data::decimal::Decimal;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::query::path::{Found, Lookup, Step, is_extended, steps};
 use borough_proto::wire::{self, OpStatus};
+use borough_query::language::path::{Found, Lookup, Step, is_extended, steps};
 
 use super::merge::{self, Edits, Merged};
 use crate::status;

@@ -2,12 +2,12 @@
 
 use std::ops::{Bound, RangeInclusive};
 
+use borough_node_storage::store::{KeyRange, StoreError};
 use borough_proto::wire;
 use bytes::Bytes;
 
 use super::read;
 use super::record::decode_document;
-use crate::store::{KeyRange, StoreError};
 use crate::{View, dedup, keys};
 
 /// What to copy.

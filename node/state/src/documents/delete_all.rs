@@ -5,13 +5,14 @@
 //! There is no range lock, so a stream of transactions on new sort keys can keep a deletion waiting until its
 //! deadline. Apply chooses the documents, so the size of a step is part of the data format (I5).
 
-use borough_proto::wire::{self, ChangeKind, OpStatus, op::Action};
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, ChangeKind, OpStatus};
 use bytes::Bytes;
 
 use super::record::Record;
 use crate::apply::refusal::Stop;
 use crate::changes::Change;
-use crate::store::{KeyRange, StoreError};
 use crate::txn::Table;
 use crate::{Apply, View, keys, status};
 

@@ -1,15 +1,15 @@
 //! Installs copied records, with the copy's progress in the same batch (I4), and raises positions above their versions.
 
-use borough_proto::age::is_future;
-use borough_proto::query::row::claim_owner;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+use borough_proto::text::age::is_future;
 use borough_proto::{limits, wire};
+use borough_query::index::row::claim_owner;
 use bytes::Bytes;
 use prost::Message;
 
 use super::operation;
 use super::record::{CLAIM, Record};
-use crate::fault::defect::{self, Defect};
-use crate::store::StoreError;
 use crate::{Apply, View, damaged, dedup, keys, subscriptions};
 
 /// The highest version that a restore may bring. It leaves the upper half of all positions to later writes (I10).
@@ -36,7 +36,6 @@ pub fn is_installable(record: &wire::CopyRecord) -> bool {
 }
 
 /// The proposer calls this, because a record or an event from the future would neither age nor make room for others.
-#[doc(hidden)]
 pub fn replace_future_stamps(record: &mut wire::CopyRecord, now_ms: u64) {
     if let Some(copy) = &mut record.idempotency {
         dedup::replace_future_stamp(copy, now_ms);

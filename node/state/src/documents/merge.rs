@@ -9,9 +9,9 @@ mod set;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use borough_proto::decimal::Decimal;
-use borough_proto::document::{DocumentError, flags, inspect, inspect_unbounded};
-use borough_proto::format::Feature;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::decimal::Decimal;
+use borough_proto::data::document::{DocumentError, flags, inspect, inspect_unbounded};
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
@@ -476,7 +476,7 @@ fn unescaped(raw: &str) -> Option<Cow<'_, str>> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::format::V4;
+    use borough_proto::cluster::format::V4;
     use proptest::prelude::*;
     use serde_json::Value as Json;
 
@@ -541,8 +541,11 @@ mod tests {
             document(target.as_bytes(), patch.as_bytes(), "1", sort).unwrap().flags
         };
         assert_eq!(of("{}", r#"{"id":1}"#, None), 0);
-        assert_eq!(of(r#"{"id":"1"}"#, r#"{"id":null}"#, None), borough_proto::document::DOCUMENT_ADD_ID);
-        assert_eq!(of("{}", r#"{"id":"2"}"#, Some("s")), borough_proto::document::DOCUMENT_ADD_SORT);
+        assert_eq!(
+            of(r#"{"id":"1"}"#, r#"{"id":null}"#, None),
+            borough_proto::data::document::DOCUMENT_ADD_ID
+        );
+        assert_eq!(of("{}", r#"{"id":"2"}"#, Some("s")), borough_proto::data::document::DOCUMENT_ADD_SORT);
     }
 
     #[test]

@@ -1,11 +1,13 @@
 //! Runs operations on documents: preconditions, the new record, and the counters and expiry entries that follow it.
 
-use borough_proto::format::Feature;
-use borough_proto::key::hash_id;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::work::Work;
 use borough_proto::limits;
-use borough_proto::query::path::Lookup;
-use borough_proto::wire::{self, OpStatus, op::Action};
-use borough_proto::work::Work;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, OpStatus};
+use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
 use super::record::{CLAIM, Record};
@@ -16,7 +18,6 @@ use crate::apply::outcome::first_excess_return;
 use crate::apply::refusal::{Refusal, Stop};
 use crate::apply::{Apply, bytes_u64};
 use crate::changes::{Change, kind_of};
-use crate::store::StoreError;
 use crate::{SLOT_MAX, View, keys};
 
 impl<V: View + ?Sized> Apply<'_, V> {

@@ -12,13 +12,14 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::wire::{self, OpStatus, op::Action};
+use borough_node_storage::store::StoreError;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 
 use super::record::Record;
 use super::size::size_of_record;
 use crate::apply::refusal::{Refusal, Stop};
-use crate::store::StoreError;
 use crate::{Apply, View, keys, status};
 
 /// How many expired documents are looked through before a refusal. All replicas must agree on this number.

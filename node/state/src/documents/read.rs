@@ -4,12 +4,12 @@
 
 use std::ops::Bound;
 
+use borough_node_storage::store::{KeyRange, StoreError};
 use borough_proto::{limits, wire};
 use bytes::Bytes;
 
 use super::record::{Record, decode_document};
 use crate::apply::bytes_u64;
-use crate::store::{KeyRange, StoreError};
 use crate::{View, keys};
 
 /// The document, if it exists and has not expired at `now_ms`.

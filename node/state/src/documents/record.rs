@@ -3,10 +3,10 @@
 //! Decoding copies nothing, because the body shares the record's buffer. The cache and the engine hold the same
 //! record (I7).
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::store::StoreError;
 use crate::{damaged, keys};
 
 const FORMAT: u8 = 1;

@@ -3,9 +3,9 @@
 //! Deletes are not checked, so a document that is older than a rule can always be removed. A document that
 //! fails several rules is refused with the name that sorts first.
 
-use borough_proto::query::row::Source;
-use borough_proto::query::rules::failed_within;
 use borough_proto::wire::{self, OpStatus};
+use borough_query::index::row::Source;
+use borough_query::language::rules::failed_within;
 
 use super::record::Record;
 use crate::apply::refusal::Refusal;
@@ -28,7 +28,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::format;
+    use borough_proto::cluster::format;
     use borough_proto::wire::index_task::Task;
     use borough_proto::wire::op::Action;
     use borough_proto::wire::step::Kind;

@@ -10,14 +10,14 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use bytes::Bytes;
 use prost::Message;
 
 use super::record::{CLAIM, Record};
 use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, bytes_u64};
-use crate::store::StoreError;
 use crate::{Header, View, damaged, keys};
 
 // All replicas must agree on these limits: they are part of the log's meaning.

@@ -6,12 +6,12 @@ mod tests;
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
-use borough_proto::query::Expression;
-use borough_proto::query::path::{self, Found, Lookup, is_extended};
-use borough_proto::query::row::Source;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::work::Work;
 use borough_proto::wire::{self, OpStatus};
-use borough_proto::work::Work;
+use borough_query::Expression;
+use borough_query::index::row::Source;
+use borough_query::language::path::{self, Found, Lookup, is_extended};
 
 use super::add;
 use super::merge::{self, Edits, Forms, MergeError, Merged};

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use borough_proto::wire::{self, value_change::Kind};
+use borough_node_storage::store::StoreError;
+use borough_proto::wire;
+use borough_proto::wire::value_change::Kind;
 use bytes::Bytes;
 
 use super::references::{is_lasting, stored_targets};
 use super::rows::ParsedKey;
 use super::{Indexes, number};
 use crate::documents::record::Record;
-use crate::store::StoreError;
 use crate::{View, keys};
 
 /// A set of rows, summarised regardless of their order.
@@ -30,7 +31,6 @@ impl Digest {
 }
 
 /// A document that names a target for a reference that is ready. Both are storage keys.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Link {
     pub reference: u32,
@@ -108,7 +108,6 @@ impl Audit {
     ///
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
-    #[doc(hidden)]
     pub fn take_suspects<V: View + ?Sized>(&mut self, view: &V) -> Result<Vec<Link>, StoreError> {
         let (mut links, mut suspects) = (std::mem::take(&mut self.links), Vec::new());
         links.sort_by(|one, other| one.target.cmp(&other.target));

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
-use borough_proto::query::path::own_id;
+use borough_node_storage::store::{Batch, StoreError};
 use borough_proto::wire::Coverage;
+use borough_query::language::path::own_id;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::query::ENTRY_BYTES;
 use crate::documents::record::Borrowed;
-use crate::store::{Batch, StoreError};
 use crate::{View, keys};
 
 /// Each change costs apply a read. So a count is forgotten once this many more changes than entries have passed without a query.

@@ -5,10 +5,10 @@
 //! when they are sealed. A sealed source confirms no round, so an index that becomes ready before the commit was
 //! complete in that source (I13).
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::{self, IndexState};
 
 use super::{Index, Indexes};
-use crate::store::StoreError;
 use crate::{Apply, View};
 
 impl Indexes {

@@ -9,13 +9,13 @@ mod tests;
 
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::{self, IndexState};
 
 use super::Index;
 use super::references::Finder;
 use super::rows::ParsedKey;
 use super::tasks::BAD_VALUE;
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 /// What happens to the write of a misfit.

@@ -3,6 +3,8 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
+use borough_node_storage::store::snapshot::{Instance, PointInTime, VersionedSpace};
+use borough_node_storage::store::{KeyRange, StoreError};
 use borough_proto::wire::{self, Coverage};
 use bytes::Bytes;
 use prost::Message;
@@ -13,8 +15,6 @@ use super::{Indexes, Merge, Selector, Tallies, number};
 use crate::documents::read;
 use crate::documents::record::Record;
 use crate::documents::size::document_bytes;
-use crate::store::snapshot::{Instance, PointInTime, VersionedSpace};
-use crate::store::{KeyRange, StoreError};
 use crate::{View, damaged, keys};
 
 /// Entries after which a count answers with a partial result, so that no request runs for long.
@@ -112,7 +112,6 @@ impl Cursor {
     }
 
     /// Like [`Self::advance`], with the counts that are known of `space`. Pass the same `watch` each time.
-    #[doc(hidden)]
     pub fn advance_in(
         &mut self,
         space: &VersionedSpace,

@@ -26,11 +26,12 @@ mod tests;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::{Unfit, hidden_keys};
-use borough_proto::query::row::Source;
-use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire::op_reply::ReferenceRefusal;
+use borough_proto::wire::{self, OpStatus};
+use borough_query::index::reference::{Unfit, hidden_keys};
+use borough_query::index::row::Source;
+use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
 pub(crate) use cascade::Cascaded;

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::query::path::{Found, Lookup};
-use borough_proto::query::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
-use borough_proto::wire::{self, IndexInfo, OpStatus, value_change::Kind};
-use borough_proto::work::Work;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::work::Work;
+use borough_proto::wire::value_change::Kind;
+use borough_proto::wire::{self, IndexInfo, OpStatus};
+use borough_query::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
+use borough_query::language::path::{Found, Lookup};
 use bytes::Bytes;
 use prost::Message;
 
@@ -14,8 +17,6 @@ use super::misfits::Rule;
 use super::{Index, number};
 use crate::apply::refusal::{Refusal, Stop};
 use crate::documents::record::Record;
-use crate::fault::defect::{self, Defect};
-use crate::store::StoreError;
 use crate::{Apply, View, damaged, keys, status};
 
 /// The value of a row.

@@ -12,13 +12,16 @@ use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{KeyRange, Scan, StoreError};
+use borough_proto::data::work::Work;
 use borough_proto::limits::{IN_VALUES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
-use borough_proto::query::row::{self, invert};
-use borough_proto::query::search::{Fold, Refinement};
-use borough_proto::query::words::is_overflow;
-use borough_proto::query::{Invalid, global};
 use borough_proto::wire;
-use borough_proto::work::Work;
+use borough_query::Invalid;
+use borough_query::index::global;
+use borough_query::index::row::{self, invert};
+use borough_query::language::words::is_overflow;
+use borough_query::planner::search::{Fold, Refinement};
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -27,14 +30,12 @@ use super::{Index, Indexes, is_row};
 use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::{Borrowed, Record};
-use crate::fault::defect::{self, Defect};
-use crate::store::{KeyRange, Scan, StoreError};
 use crate::txn::Table;
 use crate::{View, damaged, keys};
 
 /// Searching this many bytes of a document counts as one more step of a chunk.
 const STEP_BYTES: usize = 256;
-/// A document that takes more [effort](borough_proto::work::effort) is tested between chunks, so apply never waits for it.
+/// A document that takes more [effort](borough_proto::data::work::effort) is tested between chunks, so apply never waits for it.
 const CHUNK_DOCUMENT_EFFORT_MAX: usize = 256 << 10;
 
 /// A request that was checked.
@@ -135,14 +136,12 @@ impl Selector {
     }
 
     /// Whether it may read far more rows than it returns.
-    #[doc(hidden)]
     pub fn is_scan(&self) -> bool {
         self.fold.is_some()
             || (self.scan.index == 0 && self.select.shortcut.is_none() && self.refinement.tested_fields() > 0)
     }
 
     /// Whether it continues a walk that has already read many rows.
-    #[doc(hidden)]
     pub fn is_long(&self) -> bool {
         self.fold.is_some() && self.select.after.is_some()
     }

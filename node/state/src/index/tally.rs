@@ -12,6 +12,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
+use borough_node_storage::store::{Batch, StoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -19,7 +20,6 @@ use prost::Message as _;
 use super::coverage::RowCounts;
 use super::is_row;
 use super::rows::RowRecord;
-use crate::store::{Batch, StoreError};
 use crate::{View, damaged};
 
 /// Fewer rows are read again each time.

@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::key::hash_id;
-use borough_proto::query::row::Placed;
-use borough_proto::wire::{self, index_task::Task};
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::cluster::key::hash_id;
+use borough_proto::wire;
+use borough_proto::wire::index_task::Task;
+use borough_query::index::row::Placed;
 use bytes::Bytes;
 use prost::Message;
 
@@ -17,7 +19,6 @@ use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::Record;
 use crate::reshard::Phase;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, keys};
 
 /// How many records of a dropped index one entry removes. All replicas must agree on this number.

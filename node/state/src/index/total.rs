@@ -6,13 +6,13 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire;
 use bytes::Bytes;
 
 use super::{Indexes, number};
 use crate::documents::record::Record;
 use crate::documents::size::{self, size_of_record};
-use crate::store::StoreError;
 use crate::{View, keys};
 
 /// A chunk ends after this many entries of the expiry index, or this many bytes of their documents.

@@ -4,12 +4,12 @@
 
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::subscription_task::Task;
 use borough_proto::wire::{self, IdRange};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::store::StoreError;
 use crate::{Apply, View, damaged, keys};
 
 #[derive(Clone, PartialEq, Message)]
@@ -80,7 +80,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use borough_proto::format;
+    use borough_proto::cluster::format;
     use borough_proto::wire::step::Kind;
     use borough_proto::wire::step_reply::State;
 

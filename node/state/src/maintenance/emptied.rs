@@ -5,13 +5,13 @@
 
 use std::ops::Range;
 
+use borough_node_storage::store::StoreError;
+use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::expire::first_with_documents;
 use crate::keys;
-use crate::store::StoreError;
-use crate::store::snapshot::{Instance, VersionedSpace};
 
 /// The emptied collections of one replica.
 #[derive(Debug, Default)]

@@ -18,16 +18,17 @@ mod tests;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::key::hash_id;
-use borough_proto::wire::{self, step_reply::State};
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::wire;
+use borough_proto::wire::step_reply::State;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::visit::STEP_BYTES;
 use crate::dedup::sessions;
 use crate::index::Indexes;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes, damaged, keys};
 
 // All replicas must agree on these limits.

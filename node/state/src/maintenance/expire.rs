@@ -7,7 +7,8 @@
 use std::ops::{Bound, Range};
 use std::time::Duration;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::{limits, wire};
 use bytes::Bytes;
 
@@ -16,7 +17,6 @@ use crate::changes::Change;
 use crate::dedup::retention::KeyLimits;
 use crate::dedup::sessions::decode_session;
 use crate::documents::record::Record;
-use crate::store::StoreError;
 use crate::{Header, SLOT_MAX, View, damaged, keys};
 
 /// The most sessions that one sweep drops. All replicas must agree on it (I5).
@@ -46,7 +46,6 @@ const _: () =
 
 impl SweepLimits {
     /// The highest `expire_max` whose changes always fit in one log entry.
-    #[doc(hidden)]
     pub const DOCUMENTS_MAX: u32 = 3500;
 
     pub fn new(keys_bytes_max: u64) -> Self {
@@ -64,7 +63,6 @@ impl SweepLimits {
     }
 
     /// The limits on idempotency records, which stay for at least `age_min`.
-    #[doc(hidden)]
     pub fn keys(&self, age_min: Option<Duration>) -> KeyLimits {
         KeyLimits { bytes_max: self.keys_bytes_max, retention: self.keys_retention, age_min }
     }

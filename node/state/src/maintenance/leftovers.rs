@@ -1,9 +1,9 @@
 //! Finds what a shard has yet to remove in the background. A purge waits for it.
 
+use borough_node_storage::store::StoreError;
 use prost::Message as _;
 
 use crate::index::Indexes;
-use crate::store::StoreError;
 use crate::{View, damaged, keys};
 
 /// Whether a document that expired by `time_ms` is still stored.

@@ -9,15 +9,16 @@
 
 use std::ops::Bound;
 
-use borough_proto::format::Feature;
-use borough_proto::wire::{self, step_reply::State};
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire;
+use borough_proto::wire::step_reply::State;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::visit::STEP_BYTES;
 use crate::dedup::sessions::decode_session;
 use crate::documents::record::Record;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes, damaged, keys, subscriptions};
 
 /// A shard that is no further ahead stays as it is, because clocks differ and a step takes time to arrive.

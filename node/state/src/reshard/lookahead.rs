@@ -5,9 +5,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use borough_node_storage::store::{Scan, StoreError};
 use bytes::Bytes;
-
-use crate::store::{Scan, StoreError};
 
 /// Each byte of a value that may be saved pays for looking this many bytes ahead, which is about one entry.
 const BYTES_PER_VALUE_BYTE: usize = 32;

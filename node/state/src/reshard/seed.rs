@@ -10,8 +10,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::wire::{self, HashRange, reshard_task::Task};
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{Batch, Sorted, Space, StoreError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::wire::reshard_task::Task;
+use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 use xxhash_rust::xxh3::Xxh3;
@@ -21,9 +24,7 @@ use super::{Owner, Phase, owner_of};
 use crate::apply::bytes_u64;
 use crate::documents::record::{Borrowed, CLAIM};
 use crate::documents::size::{Usage, document_bytes};
-use crate::fault::defect::{self, Defect};
 use crate::index::{self, Index};
-use crate::store::{Batch, Sorted, Space, StoreError};
 use crate::subscriptions::{self, Queues};
 use crate::{Applied, Header, begin, changes, damaged, dedup, keys};
 

@@ -10,7 +10,9 @@
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use borough_proto::format::Feature;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
@@ -20,10 +22,8 @@ use super::{Owner, Phase};
 use crate::apply::bytes_u64;
 use crate::changes::{Rules, holds};
 use crate::documents::record::Record;
-use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
 use crate::maintenance::closed::Closed;
-use crate::store::StoreError;
 use crate::subscriptions::Queues;
 use crate::{Apply, Header, View, dedup, keys};
 
@@ -320,7 +320,6 @@ pub fn large_id<V: View + ?Sized>(
 }
 
 /// The log index that a cursor has reached, if it is in the journal.
-#[doc(hidden)]
 pub fn journal_index(cursor: &[u8]) -> Option<u64> {
     cursor.strip_prefix(&[keys::JOURNAL]).and_then(keys::parse_number)
 }

@@ -1,15 +1,15 @@
 //! A target of a split or merge: installs pages, with their cursor in the same batch (I4), and inherits the rest.
 
-use borough_proto::format::Feature;
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
 use super::Phase;
 use crate::documents::record::Record;
-use crate::fault::defect::{self, Defect};
 use crate::index::Index;
-use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys};
 
 fn cursor_key(source: u32) -> Bytes {

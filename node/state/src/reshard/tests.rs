@@ -10,17 +10,18 @@ mod tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use borough_proto::key::hash_id;
-use borough_proto::positions::Positions;
+use borough_node_storage::fault::defect::{Defect, PLANTED};
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::positions::Positions;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::subscription_task::Task as QueueTask;
-use borough_proto::wire::{ChangeFilter, ChangeRecord, HashRange, Images, step::Kind};
+use borough_proto::wire::{ChangeFilter, ChangeRecord, HashRange, Images};
 use bytes::Bytes;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
 
 use super::*;
 use crate::changes::{Query, Rules, Unreadable, read_page, read_reserve};
-use crate::fault::defect::{Defect, PLANTED};
 use crate::subscriptions::Queues;
 use crate::tests::{Shard, command, delete, dump, log_strategy, put, unit};
 use crate::txn::step_unit;
@@ -45,7 +46,7 @@ fn queue_task(task: QueueTask) -> wire::Command {
 }
 
 fn subscription(seek_revision: u64) -> wire::Command {
-    let kinds = borough_proto::subscription::TYPES.map(|(_, kind)| kind.into()).into();
+    let kinds = borough_proto::data::subscription::TYPES.map(|(_, kind)| kind.into()).into();
     let info = wire::SubscriptionInfo {
         id: 3,
         revision: 3 + seek_revision,
@@ -405,7 +406,7 @@ fn a_full_journal_or_a_seek_ends_the_copy_but_not_the_writes() {
 fn a_split_expires_no_position_of_a_quiet_collection() {
     let mut sources = [(HashRange::ALL, source(0, 2000))];
     let [(_, shard)] = &mut sources;
-    let upgrade = wire::Command { format: borough_proto::format::V6, ..Default::default() };
+    let upgrade = wire::Command { format: borough_proto::cluster::format::V6, ..Default::default() };
     shard.apply(upgrade.clone());
     let start = shard.header().end_of(shard.index);
     (0..100).for_each(|_| drop(write_one(shard, "busy", "{}")));

@@ -3,17 +3,17 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::query::job;
-use borough_proto::subscription::{event_number, position_of};
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::subscription::{event_number, position_of};
 use borough_proto::wire::{self, ChangeRecord};
+use borough_query::index::job;
 use bytes::Bytes;
 use prost::Message;
 
 use super::{COPY, ENTRY, Entry, QUEUE, Queue, WINDOW, key};
 use crate::apply::bytes_u64;
 use crate::reshard::Phase;
-use crate::store::StoreError;
 use crate::{Apply, View, changes};
 
 /// An upper estimate of an entry with its key and the key of its copy.

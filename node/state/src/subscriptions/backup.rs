@@ -8,7 +8,8 @@
 
 use std::ops::{Bound, RangeInclusive};
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::limits::{COLLECTION_SUBSCRIPTIONS_MAX, DOCUMENT_BYTES_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire::{self, BacklogChange, ChangeKind, ChangeRecord, QueuedEvent};
 use bytes::Bytes;
@@ -17,7 +18,6 @@ use prost::Message;
 use super::jobs::{parse_waiting_key, waiting_key};
 use super::{COPY, ENTRY, Entry, Queue, Queues, WAITING, has_event, key, parse_key, record_of};
 use crate::documents::install::FLOOR_MAX;
-use crate::store::StoreError;
 use crate::{Apply, View, changes, keys};
 
 /// The cursor of the first page.
@@ -61,7 +61,6 @@ pub fn page<V: View + ?Sized>(
 }
 
 /// A [`page`] of the subscriptions that are `wanted`.
-#[doc(hidden)]
 pub fn page_of<V: View + ?Sized>(
     view: &V,
     hashes: &RangeInclusive<u64>,

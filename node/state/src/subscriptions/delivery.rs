@@ -5,15 +5,15 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::format::Feature;
-use borough_proto::query::job;
-use borough_proto::time::Time;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::time::Time;
 use borough_proto::wire::{self, ChangeRecord};
+use borough_query::index::job;
 
 use super::jobs::{document_key, source};
 use super::{COPY, Entry, Queue, key};
 use crate::apply::bytes_u64;
-use crate::store::StoreError;
 use crate::txn::Table;
 use crate::{Apply, View, changes, keys};
 

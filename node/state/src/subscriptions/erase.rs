@@ -5,14 +5,14 @@
 
 use std::ops::Bound;
 
-use borough_proto::subscription::event_number;
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::data::subscription::event_number;
 use borough_proto::wire::{ChangeKind, ChangeRecord};
 use bytes::Bytes;
 use prost::Message;
 
 use super::{COPY, ENTRY, Entry, Queue, has_event, key, parse_key};
 use crate::maintenance::erase::ErasureTarget;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes};
 
 impl<V: View + ?Sized> Apply<'_, V> {

@@ -5,10 +5,10 @@
 
 use std::ops::Bound;
 
+use borough_node_storage::store::StoreError;
 use bytes::Bytes;
 
 use super::{DEFERRED_EXPIRY, Queue, WINDOW, key};
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 impl Queue {

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, HashRange};
 use bytes::Bytes;
 use prost::Message;
 
 use super::{ENTRY, Entry, QUEUE, Queue, Queues, WAITING, parse_key};
-use crate::store::StoreError;
 use crate::{Apply, View, changes, damaged};
 
 impl Queues {

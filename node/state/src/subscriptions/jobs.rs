@@ -12,13 +12,14 @@
 
 use std::ops::Bound;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::subscription::event_number;
+use borough_proto::data::time::Time;
 use borough_proto::limits::BATCH_BYTES_MAX;
-use borough_proto::query::job;
-use borough_proto::query::row::Source;
-use borough_proto::subscription::event_number;
-use borough_proto::time::Time;
 use borough_proto::wire::{self, ChangeKind, ChangeRecord};
+use borough_query::index::job;
+use borough_query::index::row::Source;
 use bytes::Bytes;
 use prost::Message;
 
@@ -27,7 +28,6 @@ use crate::apply::refusal::Refusal;
 use crate::apply::{bytes_u64, subtract};
 use crate::documents::record::Record;
 use crate::revive::Shift;
-use crate::store::StoreError;
 use crate::{Apply, View, changes, keys, status};
 
 /// One log entry moves jobs until it has reached this size.
@@ -100,7 +100,6 @@ impl Queue {
     }
 
     /// How many recent jobs were due at once because their field held no time.
-    #[doc(hidden)]
     pub fn unreadable_times(&self, now_ms: u64) -> u64 {
         let is_recent = now_ms.saturating_sub(self.unreadable_at_ms) < UNREADABLE_RETENTION_MS;
         if is_recent { self.unreadable_times } else { 0 }

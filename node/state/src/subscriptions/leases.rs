@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
+use borough_node_storage::store::StoreError;
+use borough_proto::data::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::wire::{self, LeaseOutcome};
 
@@ -13,7 +14,6 @@ use super::delivery::Verdict;
 use super::jobs::STEP_BYTES;
 use super::select::select;
 use super::{Entry, Queue, WINDOW, first_listed_ms};
-use crate::store::StoreError;
 use crate::{Apply, View};
 
 /// The pause after a dead letter was locked, or rejected by an index that was newer than it.

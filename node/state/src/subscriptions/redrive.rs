@@ -3,10 +3,10 @@
 //! A redriven event is not its document's delayed job. A later write, deletion or expiry of the document
 //! therefore does not replace or cancel the event.
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::{self, LeaseOutcome};
 
 use super::{Queue, WINDOW};
-use crate::store::StoreError;
 use crate::{Apply, View};
 
 impl<V: View + ?Sized> Apply<'_, V> {

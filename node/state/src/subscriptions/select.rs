@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{KeyRange, StoreError};
 use borough_proto::limits::{PAGE_BYTES_MAX, RETRY_DELAY_MAX};
 use borough_proto::wire;
 
 use super::window::{SEARCH_STEP, Sleep, Window};
 use super::{Entry, LockedJobs, Queue, oldest_listed_ms};
-use crate::fault::defect::{self, Defect};
-use crate::store::{KeyRange, StoreError};
 use crate::{Memory, View};
 
 /// The most dead letters in one log entry.

@@ -4,9 +4,9 @@ mod backups;
 mod jobs;
 mod window;
 
-use borough_proto::format;
-use borough_proto::key::hash_id;
-use borough_proto::subscription::{TYPES, event_number};
+use borough_proto::cluster::format;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::subscription::{TYPES, event_number};
 use proptest::prelude::*;
 
 use super::*;
@@ -357,7 +357,13 @@ fn an_event_has_the_images_that_its_collection_had_at_the_time() {
         let map = wire::ClusterMap { changes, ..Default::default() }.try_into().unwrap();
         let shown = world.pending.iter().map(|pending| {
             let mut out = bytes::BytesMut::new();
-            borough_proto::subscription::write_event(&mut out, &map, &pending.record, pending.event, Both);
+            borough_proto::data::subscription::write_event(
+                &mut out,
+                &map,
+                &pending.record,
+                pending.event,
+                Both,
+            );
             let event: serde_json::Value = serde_json::from_slice(&out).unwrap();
             ["document", "previous"].map(|image| event["data"][image].is_object())
         });

@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use borough_proto::query::job;
-use borough_proto::time::Time;
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::data::time::Time;
 use borough_proto::wire::ChangeRecord;
+use borough_query::index::job;
 use bytes::Bytes;
 use prost::Message;
 
 use super::jobs::{document_key, source};
 use super::{COPY, ENTRY, Entry, Queue, WAITING, parse_key};
 use crate::maintenance::time_repair::Repair;
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, changes, keys};
 
 pub(crate) fn waiting_ranges() -> Vec<KeyRange> {

@@ -9,8 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use borough_node_storage::store::{KeyRange, StoreError};
+
 use super::{ENTRY, Entry, Queue, key};
-use crate::store::{KeyRange, StoreError};
 
 const OTHER_WINDOWS_DEFAULT: usize = 15;
 /// The fewest entries that a search reads at a time.

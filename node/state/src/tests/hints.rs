@@ -1,8 +1,8 @@
 //! What a refusal stores about a path that lacks its leading dot, in each data format.
 
-use borough_proto::format::{V5, V6};
-use borough_proto::query::rules::define_in;
+use borough_proto::cluster::format::{V5, V6};
 use borough_proto::wire::{self, OpStatus};
+use borough_query::language::rules::define_in;
 use bytes::Bytes;
 use serde_json::json;
 

@@ -25,17 +25,19 @@ mod tombstones;
 
 use std::collections::BTreeMap;
 
-use borough_proto::document::{flags, inspect};
-use borough_proto::wire::{self, OpStatus, op::Action};
-use borough_proto::write::transaction::Transaction;
-use borough_proto::{ClusterMap, format};
+use borough_node_storage::store::{Batch, KeyRange, Scan, StoreError};
+use borough_proto::ClusterMap;
+use borough_proto::cluster::format;
+use borough_proto::data::document::{flags, inspect};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, OpStatus};
+use borough_query::writes::write::transaction::Transaction;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use serde_json::Value as Json;
 
-use crate::store::{Batch, KeyRange, Scan, StoreError};
 use crate::{Header, Memory, View, load_header, resume};
 
 /// Ordered bytes in memory.

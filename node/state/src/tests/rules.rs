@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use borough_proto::idempotency;
+use borough_proto::data::idempotency;
 
 use super::*;
 use crate::{SESSION_SPAN_MAX, SweepLimits, begin, keys, sweep_due, validate};

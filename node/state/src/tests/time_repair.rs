@@ -1,6 +1,6 @@
 //! What a time repair does to documents, idempotency keys, sessions and transactions.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::step_reply::State;
 

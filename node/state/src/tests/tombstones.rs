@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use borough_proto::format;
-use borough_proto::subscription::TYPES;
+use borough_node_storage::store::{Space, VersionedSpace};
+use borough_proto::cluster::format;
+use borough_proto::data::subscription::TYPES;
 use borough_proto::wire::subscription_task::Task;
 
 use super::*;
 use crate::index::{Cursor, Index, Indexes, Tallies, Watch};
-use crate::store::{Space, VersionedSpace};
 use crate::subscriptions::Queues;
 use crate::subscriptions::tests::peek_afresh;
 use crate::{Emptied, SweepLimits, document_key, page, sweep_due};

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use borough_proto::query::row::claim_owner;
-use borough_proto::wire::{self, ValueChange, value_change::Kind};
+use borough_node_storage::store::StoreError;
+use borough_proto::wire::value_change::Kind;
+use borough_proto::wire::{self, ValueChange};
+use borough_query::index::row::claim_owner;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::documents::operation::is_well_formed;
 use crate::documents::record::{CLAIM, Record};
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 /// Whether the claims that were taken for the `expected` changes are right for the `actual` ones.

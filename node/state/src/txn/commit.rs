@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, OpStatus, Txn};
 use prost::Message;
@@ -10,14 +12,11 @@ use prost::Message;
 use super::{Decision, Event, blocked, covers, in_state, operation_count};
 use crate::apply::begin_trial;
 use crate::dedup::KeyUse;
-use crate::fault::defect::{self, Defect};
 use crate::index::Indexes;
-use crate::store::StoreError;
 use crate::{Apply, Header, View, excess_returns, keys, refused_at};
 
 /// Predicts what a unit does to unique values, without changing anything. It takes two steps, so that the caller can
 /// choose a thread for the second.
-#[doc(hidden)]
 pub struct Rehearsal<'a, V: View + ?Sized> {
     apply: Apply<'a, V>,
     unit: &'a wire::Unit,

@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, ChangeKind, Txn};
 use bytes::Bytes;
@@ -15,11 +17,9 @@ use super::{Event, Prepared, blocked, in_state, locks_of};
 use crate::changes::{Change, kind_of};
 use crate::documents::record::Record;
 use crate::documents::size::size_of_record;
-use crate::fault::defect::{self, Defect};
 use crate::index::Cascaded;
 use crate::maintenance::time_repair::Repair;
 use crate::revive::Shift;
-use crate::store::StoreError;
 use crate::{Apply, View, damaged, keys};
 
 #[derive(Clone, PartialEq, Message)]

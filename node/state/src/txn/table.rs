@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use borough_node_storage::fault::defect::{self, Defect};
+use borough_node_storage::store::{KeyRange, StoreError};
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, Txn};
 use bytes::Bytes;
@@ -11,8 +13,6 @@ use prost::Message;
 use super::LockSet;
 use super::prepare::PrepareRecord;
 use crate::documents::read;
-use crate::fault::defect::{self, Defect};
-use crate::store::{KeyRange, StoreError};
 use crate::{View, keys, load_all};
 
 /// A transaction that is prepared here and not resolved yet.

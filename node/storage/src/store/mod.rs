@@ -37,30 +37,21 @@ use bytes::Bytes;
 use crate::keeper::Keeper;
 
 pub use self::buffer::BufferedEngine;
-#[doc(hidden)]
 pub use self::convert::{ConvertibleEngine, SpaceConversion};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
-#[doc(hidden)]
 pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted, open_sized_engine};
 pub use self::open::{is_new, open_engine};
-#[doc(hidden)]
 pub use self::pace::{OldFiles, Pace};
-#[doc(hidden)]
 pub use self::purge::HoldsUserData;
 pub use self::sled::SledEngine;
-#[doc(hidden)]
 pub use self::sled::open_damaged as open_damaged_sled;
 pub use self::snapshot::{PointInTime, VersionedSpace};
-#[doc(hidden)]
 pub use self::sorted::{Sorted, Unsorted};
 #[cfg(test)]
 pub(crate) use self::tests::StopOnDrop;
-#[doc(hidden)]
 pub use self::watched::{DamageLatch, Watched};
-#[doc(hidden)]
 pub use damage::is_panic_contained;
-#[doc(hidden)]
 pub use files::{move_aside, remove_moved_aside};
 
 /// Identifies one replica's data. A snapshot is installed into the next generation, which then atomically
@@ -134,7 +125,6 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// [`StoreError`]. Any part of the records may be stored.
-    #[doc(hidden)]
     fn ingest(&self, records: Sorted) -> Result<(), StoreError> {
         records.apply_to(self)
     }
@@ -161,7 +151,6 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
 
     /// The data that waits for compactions, in multiples of what they merge at a time. It stays near or below 1 while they
     /// keep up, and is 0 if they have nothing to do or cannot run. Does not block.
-    #[doc(hidden)]
     fn compaction_debt(&self) -> f64 {
         0.0
     }
@@ -209,7 +198,6 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// [`StoreError`] if it cannot be done now; nothing is lost.
-    #[doc(hidden)]
     fn purge(&self, _id: SpaceId, _keep_free: u64, _pace: &Arc<Pace>) -> Result<bool, StoreError> {
         Ok(false)
     }
@@ -218,7 +206,6 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     ///
     /// # Errors
     /// [`StoreError`] when the directory cannot be read.
-    #[doc(hidden)]
     fn leftover(&self) -> Result<Option<String>, StoreError> {
         Ok(None)
     }
@@ -259,13 +246,11 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
 
     /// Restores any of its files that were deleted or replaced, and returns whether all are in place. Blocks. Call it
     /// about once a second.
-    #[doc(hidden)]
     fn restore_files(&self, _keeper: &Arc<Keeper>) -> bool {
         true
     }
 
     /// What can move its spaces between sled and fjall, if it is the engine of a directory.
-    #[doc(hidden)]
     fn convertible(self: Arc<Self>) -> Option<Arc<ConvertibleEngine>> {
         None
     }
@@ -275,7 +260,6 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     fn share_cache(&self, _shares: HashMap<ReplicaId, f64>) {}
 
     /// Says that the space which is opened next under `id` is a scan's spill, so that it gets only a small cache of its own.
-    #[doc(hidden)]
     fn expect_spill(&self, _id: SpaceId) {}
 
     /// Whether a batch of half a megabyte costs no more than the same changes in small batches.
@@ -302,13 +286,11 @@ pub enum StoreError {
 
 impl StoreError {
     /// Whether the stored bytes are corrupt, so that only another replica can answer.
-    #[doc(hidden)]
     pub fn is_damage(&self) -> bool {
         matches!(self, Self::Damaged { .. })
     }
 
     /// Whether the space was removed while it was in use, which is no failure of the engine.
-    #[doc(hidden)]
     pub fn is_dropped(&self) -> bool {
         matches!(self, Self::Dropped { .. })
     }

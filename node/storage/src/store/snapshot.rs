@@ -55,7 +55,6 @@ impl Instance {
 }
 
 /// The disk space for the old values that do not fit in a scan's memory. It is dropped with the scan.
-#[doc(hidden)]
 pub trait Spill: Send + Sync + Debug {
     /// Creates an empty space. It is called at most once, by the apply that first needs it.
     ///
@@ -139,7 +138,6 @@ impl VersionedSpace {
     }
 
     /// Like [`Self::begin_scan`], but the values beyond `overlay_bytes_max` go to `spill`, so no writes can outrun it.
-    #[doc(hidden)]
     pub fn begin_spilling_scan(&self, overlay_bytes_max: u64, spill: Arc<dyn Spill>) -> PointInTime {
         let scan = self.begin_scan(overlay_bytes_max);
         scan.overlay.lock().spill = Some(spill);
@@ -371,7 +369,6 @@ impl PointInTime {
     ///
     /// # Errors
     /// [`StoreError::ScanOverrun`] when the overlay was too small.
-    #[doc(hidden)]
     pub fn catch_up(&mut self) -> Result<BTreeMap<Bytes, Option<Bytes>>, StoreError> {
         let mut changed = {
             // A batch in progress has skipped the keys that the overlay holds, and would change them unnoticed.

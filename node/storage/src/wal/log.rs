@@ -61,7 +61,6 @@ pub struct Options {
     pub on_fatal: OnFatal,
     pub driver: Driver,
     /// Without one, lost segments are not restored.
-    #[doc(hidden)]
     pub keeper: Option<Arc<Keeper>>,
     pub(super) sync: SyncFile,
     /// Salt of a new log; random when `None`.
@@ -86,7 +85,6 @@ impl From<&LogConfig> for Options {
 #[cfg(any(test, feature = "testing"))]
 impl Options {
     /// Replaces `fdatasync` with `sync`, so that a test can block or fail it.
-    #[doc(hidden)]
     pub fn with_sync(
         self,
         sync: impl Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync + 'static,
@@ -364,14 +362,12 @@ impl Wal {
     }
 
     /// Has the writer restore any segments that were deleted or replaced. Blocks, but does not wait for that.
-    #[doc(hidden)]
     pub fn restore_files(&self) {
         self.inner.shared.look_for_lost_segments();
     }
 
     /// Starts to replace the log's files with ones that lack all records which earlier submissions have purged,
     /// truncated or removed.
-    #[doc(hidden)]
     pub fn retire_files(&self) -> Retirement {
         Retirement::begin(&self.inner.shared)
     }
@@ -404,7 +400,6 @@ impl GroupLog {
     }
 
     /// Damage that was met while records were copied forward, which no read may have seen.
-    #[doc(hidden)]
     pub fn damage(&self) -> Option<WalError> {
         self.group.damage.get().cloned().map(WalError::Damaged)
     }
@@ -468,7 +463,6 @@ impl GroupLog {
     }
 
     /// Writes the committed position without waiting for another submission.
-    #[doc(hidden)]
     pub fn write_committed(&self) {
         if self.group.view.lock().committed_dirty {
             self.submit(Box::new(drop), |_| Change::Nothing);
@@ -548,7 +542,6 @@ impl GroupLog {
     ///
     /// # Errors
     /// As [`Self::read`].
-    #[doc(hidden)]
     pub fn read_from_disk(&self, from: u64, bytes_max: u64) -> Result<Vec<Record>, WalError> {
         let (first, locs, segments) = {
             let view = self.group.view.lock();
@@ -583,13 +576,11 @@ impl GroupLog {
     }
 
     /// The term of a record, which is known even if its payload is damaged.
-    #[doc(hidden)]
     pub fn term_of(&self, index: u64) -> Option<u64> {
         self.group.view.lock().term_of(index)
     }
 
     /// Calls `done` once all earlier submissions are durable.
-    #[doc(hidden)]
     pub fn when_durable(&self, done: Done) {
         self.submit(done, |_| Change::Nothing);
     }

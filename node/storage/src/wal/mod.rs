@@ -60,9 +60,7 @@ pub use error::{Damage, WalError};
 pub use log::{Driver, GroupLog, OnFatal, Options, Stats, Wal, WriterPause};
 pub use record::{Done, GroupState, Position, Record, SNAPSHOT_BYTES_MAX, VoteRecord};
 pub use recover::Recovered;
-#[doc(hidden)]
 pub use recover::salvage::{Salvage, SalvagedLog};
-#[doc(hidden)]
 pub use retire::Retirement;
 
 use borough_proto::ReplicaId;

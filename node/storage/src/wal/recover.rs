@@ -1,7 +1,7 @@
 //! Recovery: truncates a torn tail and refuses corruption before it (I10). The parent module explains how
 //! they are distinguished. Nothing on disk changes until the whole log has been read.
 
-pub(super) mod salvage;
+pub(crate) mod salvage;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::unconfirmed;
+use borough_proto::cluster::unconfirmed;
+use borough_proto::rest::error::{Outcome, ProblemType};
 
 use crate::api::call::Call;
 use crate::http::refusal::Refusal;

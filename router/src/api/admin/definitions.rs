@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::exchange::confirm::ask_leaders;
-use borough_proto::http_api::{
+use borough_net::exchange::confirm::ask_leaders;
+use borough_proto::cluster::unconfirmed;
+use borough_proto::limits::{DEFINITIONS_AT_ONCE_MAX, DEFINITIONS_BYTES_MAX};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{
     CollectionPatch, DefinitionBatch, DefinitionChange, DefinitionResult, DefinitionResults,
 };
-use borough_proto::limits::{DEFINITIONS_AT_ONCE_MAX, DEFINITIONS_BYTES_MAX};
+use borough_proto::wire;
 use borough_proto::wire::catalog_command::Change;
-use borough_proto::{unconfirmed, wire};
 use futures::future::join_all;
 use http::StatusCode;
 use tokio::time::Instant;

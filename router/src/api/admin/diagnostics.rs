@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use axum::response::Response;
-use borough_proto::diagnostics::{Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, NodeDiagnostics};
-use borough_proto::exchange::fence::FencedChannel;
-use borough_proto::metrics::recorder;
-use borough_proto::wire::{self, traffic_client::TrafficClient};
-use borough_proto::{CollectionId, NodeId, format};
+use borough_net::exchange::fence::FencedChannel;
+use borough_net::metrics::recorder;
+use borough_proto::cluster::format;
+use borough_proto::health::diagnostics::{Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, NodeDiagnostics};
+use borough_proto::wire::traffic_client::TrafficClient;
+use borough_proto::{CollectionId, NodeId, wire};
 use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
@@ -98,7 +99,7 @@ pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     report.router_build = recorder::build();
     report.data_format = Some(format::of(&*call.map_of_any_format().await?));
     report.router_tls = recorder::exposure();
-    report.router_clock_ms = Some(borough_proto::token::now_ms());
+    report.router_clock_ms = Some(borough_proto::cluster::token::now_ms());
     (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
     Ok(report)
 }

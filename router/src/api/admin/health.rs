@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use axum::response::Response;
-use borough_proto::doctor::{Evidence, Report};
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::http_api::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX};
-use borough_proto::wire::{self, events_client::EventsClient};
+use borough_net::exchange::cluster_time::now_ms;
+use borough_proto::health::doctor::{Evidence, Report};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX};
+use borough_proto::wire;
+use borough_proto::wire::events_client::EventsClient;
 use tokio::time::Instant;
 
 use super::{diagnostics, redact, router_view, tokens};

@@ -2,14 +2,16 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::confirm::ask_leaders;
-use borough_proto::http_api::{Index, IndexDefinition, IndexField, IndexList};
+use borough_net::exchange::confirm::ask_leaders;
+use borough_proto::cluster::{format, unconfirmed};
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
-use borough_proto::query::definition::{self, define_index, doubt_of};
-use borough_proto::query::{Invalid, conflict};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{Index, IndexDefinition, IndexField, IndexList};
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::{ClusterMap, ShardId, format, unconfirmed};
+use borough_proto::{ClusterMap, ShardId};
+use borough_query::Invalid;
+use borough_query::index::conflict;
+use borough_query::index::definition::{self, define_index, doubt_of};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
@@ -224,7 +226,7 @@ pub(super) fn with_warnings(info: &wire::IndexInfo, map: &ClusterMap, doubts: Ve
         let conflicts = conflict::between((&info.name, &definition), (&other.name, &other.definition()));
         index.warnings.extend(conflicts.into_iter().map(|conflict| conflict.message));
     }
-    index.warnings.extend(if doubts.is_empty() { Vec::from_iter(doubt_of(&info)) } else { doubts });
+    index.warnings.extend(if doubts.is_empty() { Vec::from_iter(doubt_of(info)) } else { doubts });
     index
 }
 

@@ -1,10 +1,10 @@
 //! `POST /admin/v1/replicas/{id}:mark`, with which `borough cluster check` compares shards that are being written.
 
 use axum::response::Response;
-use borough_proto::NodeId;
-use borough_proto::error::ProblemType;
-use borough_proto::replicas::Marker;
-use borough_proto::wire::{self, markers_client::MarkersClient};
+use borough_proto::cluster::replicas::Marker;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::wire::markers_client::MarkersClient;
+use borough_proto::{NodeId, wire};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::StatusCode;

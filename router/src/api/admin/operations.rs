@@ -2,11 +2,12 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::format;
-use borough_proto::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
+use borough_proto::cluster::format;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOST_NODES_MAX, REPLICAS_MAX};
-use borough_proto::wire::{self, Control, operate_request::Call as Request};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
+use borough_proto::wire::operate_request::Call as Request;
+use borough_proto::wire::{self, Control};
 use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
 
@@ -133,8 +134,11 @@ pub async fn repair_time(call: &Call<'_>, body: &mut Body) -> Result<Response, R
     check_post(&call.head.headers)?;
     let validate_only = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?.validate_only;
     let RepairTime { ttl_max_ms, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
-    let request =
-        wire::TimeRepairRequest { validate_only, ttl_max_ms, router_ms: borough_proto::token::now_ms() };
+    let request = wire::TimeRepairRequest {
+        validate_only,
+        ttl_max_ms,
+        router_ms: borough_proto::cluster::token::now_ms(),
+    };
     let reply = ask(call, Request::RepairTime(request)).await?;
     if validate_only {
         return Ok(json(StatusCode::OK, reply.json));

@@ -1,8 +1,8 @@
 //! Keeps the ids of documents out of what `monitor`, `backup` and `schema` see of the cluster's state.
 
 use axum::response::Response;
-use borough_proto::conditions::without_ids;
-use borough_proto::error::ProblemType;
+use borough_proto::health::conditions::without_ids;
+use borough_proto::rest::error::ProblemType;
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;

@@ -2,14 +2,15 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::format::Feature;
-use borough_proto::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
+use borough_proto::ClusterMap;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::unconfirmed;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::query::Invalid;
-use borough_proto::query::definition::{self, doubt_of};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{OnDelete, ReferenceDefinition, ReferenceList};
 use borough_proto::wire::{CollectionInfo, IndexInfo};
-use borough_proto::{ClusterMap, unconfirmed};
+use borough_query::Invalid;
+use borough_query::index::definition::{self, doubt_of};
 use http::{Method, StatusCode};
 
 use super::confirm;

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus, StandbyInfo};
-use borough_proto::run::Run;
+use borough_net::exchange::cluster_time::now_ms;
+use borough_proto::cluster::run::Run;
+use borough_proto::health::conditions;
+use borough_proto::rest::http_api::{ClusterDetails, ClusterStatus, NodeStatus, ShardStatus, StandbyInfo};
 use borough_proto::wire::{NodeInfo, NodeState, ReplicaRole, ShardInfo};
-use borough_proto::{NodeId, ShardId, conditions};
+use borough_proto::{NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::api::call::Call;

@@ -2,12 +2,13 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::cluster_time;
-use borough_proto::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
+use borough_net::exchange::cluster_time;
+use borough_proto::cluster::{format, token};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
+use borough_proto::wire;
 use borough_proto::wire::security_change::Action;
-use borough_proto::{format, token, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 

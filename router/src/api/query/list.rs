@@ -6,11 +6,11 @@
 use std::ops::ControlFlow;
 
 use axum::response::Response;
-use borough_proto::document::present;
-use borough_proto::exchange::Answer;
-use borough_proto::http_api::Record;
-use borough_proto::key::hash_id;
+use borough_net::exchange::Answer;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::document::present;
 use borough_proto::limits::PAGE_BYTES_MAX;
+use borough_proto::rest::http_api::Record;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
 use futures::StreamExt as _;

@@ -5,8 +5,8 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use borough_proto::error::ProblemType;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
+use borough_proto::rest::error::ProblemType;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::http::refusal::Refusal;

@@ -2,14 +2,14 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::diagnostics::QueryShape;
-use borough_proto::document::put_presented;
-use borough_proto::exchange::reader::Selected;
-use borough_proto::http_api::{AggregateRequest, QueryRequest};
+use borough_proto::data::document::put_presented;
+use borough_proto::health::diagnostics::QueryShape;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::query::aggregate::Aggregate;
-use borough_proto::query::search::Search;
+use borough_proto::rest::http_api::{AggregateRequest, QueryRequest};
 use borough_proto::wire::{self, CollectionInfo};
+use borough_query::planner::aggregate::Aggregate;
+use borough_query::planner::search::Search;
+use borough_reader::Selected;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 use percent_encoding::percent_decode_str;

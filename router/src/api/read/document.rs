@@ -1,11 +1,11 @@
 //! `GET` and `HEAD` of one document.
 
 use axum::response::Response;
-use borough_proto::document::present;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::headers::REFRESH;
+use borough_proto::data::document::present;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::headers::REFRESH;
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::write::status::Named;
+use borough_query::writes::write::status::Named;
 use http::{HeaderValue, StatusCode};
 
 use super::{expand, refresh};

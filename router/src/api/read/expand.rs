@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::exchange::reader::{Expanded, Referrer};
-use borough_proto::http_api::Expand;
 use borough_proto::limits::BATCH_ITEMS_MAX;
-use borough_proto::query::expansion::Expansion;
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::Expand;
 use borough_proto::wire::{self, CollectionInfo};
-use borough_proto::write::status::Named;
+use borough_query::planner::expansion::Expansion;
+use borough_query::writes::write::status::Named;
+use borough_reader::{Expanded, Referrer};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use http::StatusCode;
 use tokio::time::Instant;

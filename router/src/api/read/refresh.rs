@@ -5,8 +5,8 @@
 use std::hash::{Hash as _, Hasher as _};
 use std::time::Duration;
 
-use borough_proto::exchange::Answer;
-use borough_proto::exchange::cluster_time::now_ms;
+use borough_net::exchange::Answer;
+use borough_net::exchange::cluster_time::now_ms;
 use borough_proto::{NodeId, wire};
 use tokio::time::{Instant, timeout_at};
 use xxhash_rust::xxh3::Xxh3;

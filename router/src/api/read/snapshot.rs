@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::reader::costly;
-use borough_proto::http_api::TransactionOp;
-use borough_proto::write::check_item;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::TransactionOp;
 use borough_proto::{ClusterMap, wire};
+use borough_query::writes::write::check_item;
+use borough_reader::costly;
 use http::StatusCode;
 
 use super::batch_get::{Got, put_item};

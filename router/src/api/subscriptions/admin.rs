@@ -4,28 +4,28 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::{Outcome, ProblemType};
-use borough_proto::exchange::cluster_time::now_ms;
-use borough_proto::http_api::{
+use borough_net::exchange::cluster_time::now_ms;
+use borough_proto::ShardId;
+use borough_proto::cluster::unconfirmed;
+use borough_proto::data::subscription::{
+    IDLE_DROP_RULE, MAX_ATTEMPTS_DEFAULT, NAME_RULE, RETRY_DELAY_DEFAULT, TYPES, valid_name,
+};
+use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
+use borough_proto::rest::error::{Outcome, ProblemType};
+use borough_proto::rest::http_api::{
     Backlog, SeekRequest, SubscriptionList, SubscriptionOptions, SubscriptionStatus, TOKEN_PREFIX, WhenFull,
     WhenIdle, format_time, parse_time,
 };
-use borough_proto::limits::{CONSUMER_BYTES_MAX, CONSUMERS_MAX, FIELD_PATH_BYTES_MAX, RETRY_DELAY_MAX};
-use borough_proto::query::path;
-use borough_proto::subscription::{
-    IDLE_DROP_RULE, MAX_ATTEMPTS_DEFAULT, NAME_RULE, RETRY_DELAY_DEFAULT, TYPES, valid_name,
-};
 use borough_proto::wire::subscription_change::{Action, Seek};
 use borough_proto::wire::{self, SubscriptionInfo};
-use borough_proto::{ShardId, unconfirmed};
+use borough_query::language::path;
 use futures::future::join_all;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 use http::{Method, StatusCode};
 use tokio::time::Instant;
 
 use super::{duration_ms, find, invalid, not_found, peek, read_body};
-use crate::api::admin::confirm;
-use crate::api::admin::reached;
+use crate::api::admin::{confirm, reached};
 use crate::api::call::Call;
 use crate::http::answer::{empty, json_value};
 use crate::http::query::Query;

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::response::Response;
-use borough_proto::error::{Problem, ProblemType};
-use borough_proto::http_api::{
+use borough_proto::data::subscription::AckIds;
+use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
+use borough_proto::rest::error::{Problem, ProblemType};
+use borough_proto::rest::http_api::{
     AcknowledgeRequest, ExtendLeaseRequest, LeaseStatus, LeaseStatusList, format_time,
 };
-use borough_proto::limits::{LEASE_MAX, PULL_EVENTS_MAX};
-use borough_proto::subscription::AckIds;
 use borough_proto::wire::{self, SubscriptionInfo, subscription_call};
 use borough_proto::{ClusterMap, ShardId};
 use futures::future::join_all;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use axum::response::Response;
 use borough_proto::ShardId;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{PullRequest, format_time, headers};
+use borough_proto::data::subscription::{AckIds, write_event};
 use borough_proto::limits::{DEADLINE_MAX, LEASE_MAX, PAGE_BYTES_MAX, PULL_EVENTS_MAX};
-use borough_proto::subscription::{AckIds, write_event};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{PullRequest, format_time, headers};
 use borough_proto::wire::{self, ShardBacklog, SubscriptionInfo, SubscriptionReply, subscription_call};
 use bytes::BytesMut;
 use futures::StreamExt as _;

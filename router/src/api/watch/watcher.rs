@@ -6,9 +6,9 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::exchange::changes::{ChangeBounds, ChangeQuery, ChangesError};
-use borough_proto::exchange::cluster_time;
-use borough_proto::positions::HashRange;
+use borough_net::exchange::changes::{ChangeBounds, ChangeQuery, ChangesError};
+use borough_net::exchange::cluster_time;
+use borough_proto::data::positions::HashRange;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::request::Parts;

@@ -2,14 +2,14 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::document::etag;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::costly::check_request;
-use borough_proto::http_api::BatchWriteRequest;
+use borough_net::load::costly::check_request;
+use borough_proto::data::document::etag;
 use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::BatchWriteRequest;
 use borough_proto::wire::CollectionInfo;
-use borough_proto::write::batch::{Batch, deletions};
-use borough_proto::write::status::Item;
+use borough_query::writes::write::batch::{Batch, deletions};
+use borough_query::writes::write::status::Item;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::future::join_all;
 use http::StatusCode;

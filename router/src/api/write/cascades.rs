@@ -3,9 +3,9 @@
 //! They stay within the deleted document's id. References that are still being checked count too, because they can become
 //! enforced before the deletion arrives.
 
-use borough_proto::query::definition::cascades_of;
-use borough_proto::wire::{self, op::Action};
-use borough_proto::{ClusterMap, CollectionId};
+use borough_proto::wire::op::Action;
+use borough_proto::{ClusterMap, CollectionId, wire};
+use borough_query::index::definition::cascades_of;
 
 use crate::api::call::Call;
 use crate::auth::Right;

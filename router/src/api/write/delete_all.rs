@@ -3,11 +3,11 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{DeleteAllRequest, DeleteInStepsRequest};
-use borough_proto::write::delete_all::{self, Scope};
-use borough_proto::write::status::Named;
-use borough_proto::write::{Change, Write, in_steps, require_precondition};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{DeleteAllRequest, DeleteInStepsRequest};
+use borough_query::writes::write::delete_all::{self, Scope};
+use borough_query::writes::write::status::Named;
+use borough_query::writes::write::{Change, Write, in_steps, require_precondition};
 use http::StatusCode;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 

@@ -4,9 +4,9 @@
 //! concurrent entry can advance that clock in between. The reply shows it, and the document is then written again, on
 //! condition that nobody has changed it.
 
-use borough_proto::error::Outcome;
-use borough_proto::exchange::{Answer, ForwardError};
+use borough_net::exchange::{Answer, ForwardError};
 use borough_proto::limits::BATCH_ITEMS_MAX;
+use borough_proto::rest::error::Outcome;
 use borough_proto::wire::{self, OpStatus};
 
 type Sent = Result<Answer<wire::CommandReply>, ForwardError>;

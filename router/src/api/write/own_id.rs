@@ -3,11 +3,11 @@
 //! Listings and queries show an item's own `id` in place of its key, so the item would pass for another user's. An
 //! unsorted collection refuses such an `id` from every caller.
 
-use borough_proto::document::{DOCUMENT_ADD_ID, KeyField, inspect};
-use borough_proto::error::ProblemType;
-use borough_proto::query::path::{Step, steps};
-use borough_proto::wire::{self, op::Action};
-use borough_proto::{ClusterMap, CollectionId};
+use borough_proto::data::document::{DOCUMENT_ADD_ID, KeyField, inspect};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::wire::op::Action;
+use borough_proto::{ClusterMap, CollectionId, wire};
+use borough_query::language::path::{Step, steps};
 
 use crate::auth::Caller;
 use crate::http::refusal::Refusal;

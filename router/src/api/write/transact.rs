@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::response::Response;
+use borough_net::load::costly::check_request;
 use borough_proto::ClusterMap;
-use borough_proto::exchange::costly::check_request;
-use borough_proto::http_api::headers::BODY;
-use borough_proto::http_api::{TransactRequest, TransactionOp};
 use borough_proto::limits::{BATCH_BYTES_MAX, TRANSACTION_OPS_MAX};
-use borough_proto::write::status::Item;
-use borough_proto::write::transaction::{Transaction, resolve_ids};
+use borough_proto::rest::http_api::headers::BODY;
+use borough_proto::rest::http_api::{TransactRequest, TransactionOp};
+use borough_query::writes::write::status::Item;
+use borough_query::writes::write::transaction::{Transaction, resolve_ids};
 use http::{HeaderValue, StatusCode};
 
 use super::batch_write::render;

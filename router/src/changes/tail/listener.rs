@@ -13,8 +13,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use borough_proto::exchange::changes::ChangePage;
-use borough_proto::positions::{HashRange, Positions};
+use borough_net::exchange::changes::ChangePage;
+use borough_proto::data::positions::{HashRange, Positions};
 use borough_proto::wire::ChangeRecord;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use tokio::sync::Notify;

@@ -7,9 +7,9 @@
 use std::cell::Cell;
 use std::marker::PhantomData;
 
-use borough_proto::exchange::memory::{Limit, SMALL_BYTES_MAX};
+use borough_net::load::memory::{Limit, SMALL_BYTES_MAX};
+use borough_proto::cluster::token::ALL_RIGHTS;
 use borough_proto::limits;
-use borough_proto::token::ALL_RIGHTS;
 use serde::de::{Deserialize, DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
 

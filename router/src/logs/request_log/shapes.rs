@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use borough_proto::diagnostics::{QueryShape, QueryShapes};
+use borough_proto::health::diagnostics::{QueryShape, QueryShapes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 

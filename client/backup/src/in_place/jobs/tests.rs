@@ -1,6 +1,6 @@
 //! The records that shards write for each course of a job.
 
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::wire::{BacklogChange, QueuedEvent};
 
 use super::*;

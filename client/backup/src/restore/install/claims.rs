@@ -7,8 +7,8 @@ use std::collections::HashMap;
 use std::hash::{BuildHasher as _, RandomState};
 
 use anyhow::Result;
-use borough_proto::query::row::{Source, claims_of};
 use borough_proto::wire::{self, CopyRecord};
+use borough_query::index::row::{Source, claims_of};
 use bytes::Bytes;
 use prost::Message as _;
 

@@ -3,7 +3,7 @@
 use std::io::{self, BufReader, Cursor, Read};
 
 use anyhow::{Context, Result, ensure};
-use borough_proto::encoding::NotText;
+use borough_proto::text::encoding::NotText;
 use encoding_rs::{Encoding, UTF_8};
 use encoding_rs_rw::DecodingReader;
 use flate2::read::MultiGzDecoder;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 
 use anyhow::{Result, ensure};
-use borough_proto::document::{KeyField, inspect};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::document::{KeyField, inspect};
 
 use crate::cli::ImportArgs;
 use crate::import::rows::Item;

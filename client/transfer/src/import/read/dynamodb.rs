@@ -24,7 +24,7 @@ pub fn refuse(json: &str) -> Result<()> {
 
 pub fn is_item(json: &str) -> bool {
     has_typed_values(json, DEPTH_MAX)
-        && borough_proto::document::inspect(json.as_bytes()).is_ok()
+        && borough_proto::data::document::inspect(json.as_bytes()).is_ok()
         && unwrap(json).is_ok()
 }
 

@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use borough_proto::document::{self, DocumentError, KeyField};
+use borough_proto::data::document::{self, DocumentError, KeyField};
+use borough_proto::data::time::Time;
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
-use borough_proto::time::Time;
 
 use super::dynamodb;
 use super::members::{Members, whole_number};

@@ -3,8 +3,8 @@
 use std::io::BufRead;
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_proto::document::{flags, inspect};
-use borough_proto::http_api::Record;
+use borough_proto::data::document::{flags, inspect};
+use borough_proto::rest::http_api::Record;
 
 use super::lines::Lines;
 use super::sink::Sink;

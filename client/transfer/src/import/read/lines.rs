@@ -3,11 +3,10 @@
 use std::io::{self, BufRead};
 
 use anyhow::Result;
-use borough_proto::encoding::without_mark;
+use borough_proto::text::encoding::without_mark;
 
-use super::ROW_BYTES_MAX;
-use super::escapes;
 use super::sink::Sink;
+use super::{ROW_BYTES_MAX, escapes};
 
 pub fn read(mut lines: Lines<impl BufRead>, escaped: bool, sink: &mut Sink) -> Result<()> {
     sink.note("format: NDJSON");

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
-use borough_proto::http_api::CollectionOptions;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::rest::http_api::CollectionOptions;
 use tokio::sync::mpsc;
 
 use super::duplicates::{Duplicates, SortedExport};

@@ -4,7 +4,7 @@ use std::collections::{HashSet, VecDeque};
 use std::io::BufRead;
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_proto::encoding::without_mark;
+use borough_proto::text::encoding::without_mark;
 
 use super::columns::{Column, Dialect, Fault, Points, Role, Source};
 use super::csv::{Field, Reader, Row};

@@ -1,8 +1,8 @@
 //! `:aggregate`, and the shapes of the queries that scan.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
 use borough_proto::limits::{AGGREGATE_VALUE_BYTES_MAX, GROUPS_MAX};
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Bad input gets a problem that names the field and the limit, and changes nothing.
 
 use anyhow::{Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Call, Http};

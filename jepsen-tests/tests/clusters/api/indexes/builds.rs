@@ -1,9 +1,9 @@
 //! Index builds over existing data: repair, pause, cancel and deletion.
 
 use anyhow::{Context, Result, ensure};
-use borough_proto::conditions::of_status;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::ClusterDetails;
+use borough_proto::health::conditions::of_status;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::ClusterDetails;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

@@ -2,12 +2,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Expand;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{Aggregation, ReadKey};
 use borough_proto::limits::{EXPAND_TARGETS_MAX, PAGE_BYTES_MAX};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{Aggregation, ReadKey};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::Cluster;
-use jepsen_tests::cluster::indexes;
+use jepsen_tests::cluster::{Cluster, indexes};
 use jepsen_tests::http::Http;
 use serde_json::{Value, json};
 

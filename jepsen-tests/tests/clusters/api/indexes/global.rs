@@ -3,12 +3,11 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
 use borough_proto::limits::{GLOBAL_INDEXES_MAX, SORT_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::cluster::{indexes, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Ids find their documents, and a path is read as it was meant or explained with the right spelling.
 
 use anyhow::{Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;

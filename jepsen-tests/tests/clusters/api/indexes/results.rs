@@ -1,7 +1,7 @@
 //! A query's result depends neither on the indexes nor on how its documents store their keys.
 
 use anyhow::{Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::TryStreamExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, indexes};

@@ -1,14 +1,13 @@
 //! `:query`, `/v1:batchGet`, and indexes with array and descending fields.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::ReadKey;
-use borough_proto::query::{Case, Expression};
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::ReadKey;
+use borough_query::{Case, Expression};
 use futures::TryStreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::cluster::{indexes, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

@@ -1,7 +1,7 @@
 //! Queries whose order or `OR` no single index serves.
 
 use anyhow::{Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;
 use jepsen_tests::http::Http;

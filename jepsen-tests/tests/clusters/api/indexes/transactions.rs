@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use anyhow::Result;
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Edit, Error};
-use borough_proto::error::ProblemType;
 use borough_proto::limits::{DEADLINE_MAX, DOCUMENT_BYTES_MAX, RETURNED_BYTES_MAX};
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

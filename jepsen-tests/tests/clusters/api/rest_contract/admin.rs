@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
-use borough_proto::key::ranges;
+use borough_proto::cluster::key::ranges;
+use borough_proto::rest::error::ProblemType as P;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;

@@ -1,7 +1,7 @@
 //! `:batchGet` and `:batchWrite`: order, a status for each item, limits.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::{Outcome, ProblemType as P};
+use borough_proto::rest::error::{Outcome, ProblemType as P};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;

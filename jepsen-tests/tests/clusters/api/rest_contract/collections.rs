@@ -1,8 +1,8 @@
 //! Collections: created, shown, listed, deleted; their options.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
-use borough_proto::http_api::headers;
+use borough_proto::rest::error::ProblemType as P;
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
-use borough_proto::http_api::headers;
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::error::ProblemType as P;
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::status;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
-use borough_proto::http_api::headers;
+use borough_proto::rest::error::ProblemType as P;
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Answer, Http};

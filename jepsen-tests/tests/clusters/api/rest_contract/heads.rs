@@ -1,8 +1,8 @@
 //! What every answer's head has, and what answers heads that are no HTTP: over connections of our own, byte by byte.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::{Outcome, Problem, ProblemType as P};
-use borough_proto::http_api::headers;
+use borough_proto::rest::error::{Outcome, Problem, ProblemType as P};
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Http, Method};

@@ -1,8 +1,8 @@
 //! `Idempotency-Key`: a retry gets the first outcome again and changes nothing.
 
 use anyhow::ensure;
-use borough_proto::error::ProblemType as P;
-use borough_proto::idempotency::RANDOM_PREFIX;
+use borough_proto::data::idempotency::RANDOM_PREFIX;
+use borough_proto::rest::error::ProblemType as P;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Answer, Call, Http};

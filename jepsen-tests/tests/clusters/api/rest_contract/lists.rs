@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
+use borough_proto::rest::error::ProblemType as P;
 use futures::StreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

@@ -1,8 +1,8 @@
 //! The control plane's changing side, on a cluster that has nothing to move: plans, operations, nodes.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
-use borough_proto::http_api::{OperationList, RebalancePlan};
+use borough_proto::rest::error::ProblemType as P;
+use borough_proto::rest::http_api::{OperationList, RebalancePlan};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};

@@ -1,8 +1,8 @@
 //! What is refused: each with the right problem and outcome not-applied, and nothing changed.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
 use borough_proto::limits;
+use borough_proto::rest::error::ProblemType as P;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Http, Method, segment};

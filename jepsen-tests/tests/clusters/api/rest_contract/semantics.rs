@@ -1,7 +1,7 @@
 //! HTTP semantics (RFC 9110) that proxies and generic clients rely on, and hints for common mistakes.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
+use borough_proto::rest::error::ProblemType as P;
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

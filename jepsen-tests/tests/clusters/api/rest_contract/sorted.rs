@@ -1,8 +1,8 @@
 //! Sorted collections: items of (`id`, `sort`), and partitions in order.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType as P;
 use borough_proto::limits;
+use borough_proto::rest::error::ProblemType as P;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::{Http, segment};

@@ -1,7 +1,7 @@
 //! `:transact`: all or nothing within a partition, over collections.
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::{Outcome, ProblemType as P};
+use borough_proto::rest::error::{Outcome, ProblemType as P};
 use futures::StreamExt as _;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

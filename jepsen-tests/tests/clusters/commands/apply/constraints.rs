@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use borough_client::Error;
 use borough_client::http_api::{IndexDefinition, IndexField, OnDelete, ReferenceDefinition};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::http::Http;

@@ -3,11 +3,10 @@
 use std::cell::Cell;
 
 use anyhow::{Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::HEAL_LIMIT;
-use jepsen_tests::cluster::{indexes, reshard};
+use jepsen_tests::cluster::{HEAL_LIMIT, indexes, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

@@ -1,12 +1,11 @@
 //! What workers get: leases, order, retries, dead letters, seeks and long polls.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::http_api::parse_time;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::rest::http_api::parse_time;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::replicas;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, replicas};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Job};
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{format_time, parse_time};
+use borough_proto::cluster::token::now_ms;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::token::now_ms;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{format_time, parse_time};
 use futures::FutureExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::Cluster;

@@ -4,7 +4,7 @@ use anyhow::{Context as _, Result, ensure};
 use borough_backup::{
     BackupOptions, Chain, Point, Storage, StorageOptions, Worker, connect, generate_key, read_documents,
 };
-use borough_proto::http_api::format_time;
+use borough_proto::rest::http_api::format_time;
 use futures::TryStreamExt as _;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;

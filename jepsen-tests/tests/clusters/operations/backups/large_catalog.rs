@@ -1,7 +1,7 @@
 //! Many definitions are applied, restored and pruned in few changes of the catalog.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, replicas};
 use serde_json::json;

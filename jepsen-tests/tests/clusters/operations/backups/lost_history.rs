@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
-use borough_proto::session::Session;
+use borough_proto::data::session::Session;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::document::parse_etag;
-use borough_proto::http_api::parse_time;
+use borough_proto::data::document::parse_etag;
+use borough_proto::rest::http_api::parse_time;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::http::Http;

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use anyhow::{Result, ensure};
-use borough::local_cluster::Port;
+use borough_launch::local_cluster::Port;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;
 use jepsen_tests::cluster::process::Process;

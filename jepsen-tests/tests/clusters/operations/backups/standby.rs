@@ -5,7 +5,7 @@ mod forced;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::document::parse_etag;
+use borough_proto::data::document::parse_etag;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Event, Phase, Point, RestoreOptions, Storage, connect, restore};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use borough_proto::wire;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, binary};
 use tokio_util::sync::CancellationToken;

@@ -8,13 +8,13 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::Port;
+use borough_launch::local_cluster::Port;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::{Process, run_plain};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::fault::breakpoint::HeldStart;
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 use tempfile::TempDir;

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::format::CURRENT;
+use borough_proto::cluster::format::CURRENT;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::binary;
 use jepsen_tests::cluster::process::run_plain;
-use jepsen_tests::cluster::{Cluster, Options, Router};
+use jepsen_tests::cluster::{Cluster, Options, Router, binary};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::wait::until;

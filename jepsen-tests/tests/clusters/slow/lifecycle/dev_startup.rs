@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use borough::local_cluster::{node_dir, read_runtime};
+use borough_launch::local_cluster::{node_dir, read_runtime};
 use jepsen_tests::cluster::binary;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::http::Http;

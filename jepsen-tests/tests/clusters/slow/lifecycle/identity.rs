@@ -82,7 +82,7 @@ impl Live {
     }
 }
 
-async fn exits(process: &mut borough::process::Process, code: i32, words: &str) -> Result<()> {
+async fn exits(process: &mut borough_launch::process::Process, code: i32, words: &str) -> Result<()> {
     let status = process.wait_end(HEAL_LIMIT).await?;
     ensure!(
         status.code() == Some(code) && process.stderr().contains(words),

@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::binary;
 use jepsen_tests::cluster::process::Process;
-use jepsen_tests::cluster::{BIND_LIMIT, Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::cluster::{BIND_LIMIT, Cluster, HEAL_LIMIT, Options, Preload, binary};
 use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::http::Http;

@@ -10,7 +10,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use borough_launch::ca::read_certificates;
 use borough_launch::init::channel;
 use borough_launch::plain_http::Http;
-use borough_proto::exchange::channel::cluster_client;
+use borough_net::exchange::channel::cluster_client;
 use borough_proto::wire;
 use jepsen_tests::cluster::process::{Process, run};
 use jepsen_tests::fault::preload::layout::Word;

@@ -6,8 +6,8 @@ use std::os::unix::net::UnixDatagram;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::Port;
-use borough_proto::http_api::ClusterDetails;
+use borough_launch::local_cluster::Port;
+use borough_proto::rest::http_api::ClusterDetails;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};

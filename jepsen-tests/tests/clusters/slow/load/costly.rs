@@ -6,11 +6,10 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::indexes;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, indexes};
 use serde_json::{Map, Value, json};
 
 use crate::operations::monitoring::env;

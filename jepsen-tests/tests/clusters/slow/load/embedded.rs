@@ -4,8 +4,8 @@
 mod flood;
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::Port;
-use borough_proto::http_api::{ClusterDetails, headers};
+use borough_launch::local_cluster::Port;
+use borough_proto::rest::http_api::{ClusterDetails, headers};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, STOP_LIMIT, init};
 use jepsen_tests::fault::breakpoint::HeldStart;

@@ -1,19 +1,20 @@
 //! Overload control on real processes: shedding, hot keys, early refresh, warm caches and paused nodes.
 
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::rest::error::{Outcome, ProblemType};
 use futures::future::try_join_all;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::Client;
-use borough_proto::error::ProblemType;
-use borough_proto::exchange::backup::{BackupClient, BackupError};
-use borough_proto::exchange::{ForwardSettings, Forwarder};
+use borough_net::exchange::backup::{BackupClient, BackupError};
+use borough_net::exchange::{ForwardSettings, Forwarder};
+use borough_proto::rest::error::ProblemType;
 use borough_proto::wire;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
 use jepsen_tests::fault::breakpoint::Breakpoint;

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::headers;
+use borough_launch::proxy::Rule;
+use borough_proto::rest::http_api::headers;
 use borough_proto::wire;
 use borough_proto::wire::cluster_client::ClusterClient;
 use jepsen_tests::cases::Cases;
@@ -14,7 +15,6 @@ use jepsen_tests::cluster::{Cluster, Excuse, HEAL_LIMIT, Node, Options};
 use jepsen_tests::http::{Answer, Call, Http};
 use jepsen_tests::load::history::{Operation, Rest};
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::proxy::Rule;
 use jepsen_tests::stall::Stalls;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;

@@ -5,7 +5,7 @@ mod fixture;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::indexes;

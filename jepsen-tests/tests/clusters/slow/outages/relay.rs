@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_client::{Client, Collection};
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::http_api::headers;
+use borough_launch::proxy::{End, Rule};
+use borough_net::exchange::channel::ChannelSettings;
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

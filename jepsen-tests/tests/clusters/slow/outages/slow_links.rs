@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use borough_launch::proxy::{End, Rule};
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::json;
 
@@ -57,7 +57,7 @@ async fn a_backup_succeeds_under_transactions_and_the_doctor_shows_the_round_tri
 }
 
 mod long {
-    use borough_proto::conditions::Kind;
+    use borough_proto::health::conditions::Kind;
     use jepsen_tests::check_eq;
 
     use super::*;

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use borough_proto::error::{Outcome, ProblemType as P};
+use borough_proto::rest::error::{Outcome, ProblemType as P};
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;

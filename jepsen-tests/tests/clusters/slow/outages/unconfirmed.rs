@@ -1,11 +1,10 @@
 //! Changes of definitions wait for every shard, say so when one is unavailable, and finish by themselves.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::{Outcome, ProblemType};
+use borough_proto::rest::error::{Outcome, ProblemType};
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router};
-use jepsen_tests::cluster::{binary, indexes, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Router, binary, indexes, reshard};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
 use serde_json::json;

@@ -6,7 +6,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::{ClusterStatus, MoveStatus, OperationList, OperationStatus, RebalancePlan};
+use borough_proto::rest::http_api::{
+    ClusterStatus, MoveStatus, OperationList, OperationStatus, RebalancePlan,
+};
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run;

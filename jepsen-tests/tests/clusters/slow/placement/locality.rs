@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
-use borough_proto::http_api::{ClusterDetails, headers};
+use borough_launch::proxy::{End, Rule};
+use borough_proto::health::conditions::Kind;
+use borough_proto::rest::http_api::{ClusterDetails, headers};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::reshard;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload, Router, reshard};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::{Call, Http};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

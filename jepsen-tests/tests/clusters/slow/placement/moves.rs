@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::{ClusterStatus, OperationStatus};
+use borough_proto::rest::http_api::{ClusterStatus, OperationStatus};
 use futures::future::try_join_all;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
@@ -215,7 +215,7 @@ fn drained_and_leader(status: &ClusterStatus) -> anyhow::Result<(u64, u64)> {
         others.map(move |&drained| (drained, leader))
     });
     let led_by_others = |&(drained, leader): &(u64, u64)| {
-        let both = |shard: &&borough_proto::http_api::ShardStatus| {
+        let both = |shard: &&borough_proto::rest::http_api::ShardStatus| {
             shard.replicas.contains(&drained) && shard.replicas.contains(&leader)
         };
         status.shards.iter().filter(both).filter(|shard| shard.leader != Some(leader)).count()

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Admin, Client};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::replicas::compare;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options, Preload};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::load::{Load, Shape};
 use jepsen_tests::wait::until;
 use serde_json::json;

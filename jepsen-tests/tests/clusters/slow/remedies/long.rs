@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
-use borough_proto::conditions::Kind;
+use borough_launch::proxy::{End, Rule};
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::replicas::compare;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
 use jepsen_tests::fault::preload::layout::Word;
 use jepsen_tests::fault::preload::{self, Shim};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

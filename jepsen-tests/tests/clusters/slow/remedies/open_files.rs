@@ -1,7 +1,7 @@
 //! A node that nears its limit on open files.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cluster::{Cluster, Node};
 use tokio::net::TcpStream;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};

@@ -1,12 +1,13 @@
 //! A token that nears its expiry.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
-use borough_proto::exchange::channel::ChannelSettings;
-use borough_proto::http_api::TokenRequest;
+use borough_net::exchange::channel::ChannelSettings;
+use borough_proto::cluster::token;
+use borough_proto::health::conditions::Kind;
+use borough_proto::rest::http_api::TokenRequest;
+use borough_proto::wire;
 use borough_proto::wire::access_client::AccessClient;
 use borough_proto::wire::security_change::Action;
-use borough_proto::{token, wire};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::wait::until;

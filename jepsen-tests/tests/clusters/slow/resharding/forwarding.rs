@@ -1,15 +1,14 @@
 //! Requests that reach a shard after it was replaced, as those of a router with an old map do.
 
 use anyhow::{Context as _, Result, bail, ensure};
+use borough_net::exchange::Forwarder;
 use borough_proto::ShardId;
-use borough_proto::document::DOCUMENT_ADD_ID;
-use borough_proto::exchange::Forwarder;
+use borough_proto::data::document::DOCUMENT_ADD_ID;
 use borough_proto::wire::data_reply::Result as Reply;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::{self, OpStatus};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
-use jepsen_tests::cluster::{indexes, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, indexes, reshard};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 use tokio::time::Instant;

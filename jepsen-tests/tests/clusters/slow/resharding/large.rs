@@ -1,12 +1,12 @@
 //! One shard that outgrows the usual limit, at a small scale.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::wait::until;
 use serde_json::json;
 

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::wire::{self, data_request::Op, step::Kind};
+use borough_launch::proxy::{End, Rule};
+use borough_proto::wire;
+use borough_proto::wire::data_request::Op;
+use borough_proto::wire::step::Kind;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};
-use jepsen_tests::cluster::{replicas, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, replicas, reshard};
 use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::load::{Load, Shape};
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 
 use super::tokens::{self, Steps};

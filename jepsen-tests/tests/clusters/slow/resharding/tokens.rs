@@ -7,13 +7,12 @@ use std::ops::Range;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Point, Storage, Worker, connect, read_documents};
-use borough_proto::document::parse_etag;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::headers;
+use borough_proto::data::document::parse_etag;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::headers;
 use futures::future::{LocalBoxFuture, try_join_all};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
-use jepsen_tests::cluster::{indexes, replicas, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

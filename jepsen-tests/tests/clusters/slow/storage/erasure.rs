@@ -14,11 +14,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{BackupOptions, Event, Phase, Point, Storage, Worker, connect, read_documents};
-use borough_proto::http_api::{headers, parse_time};
+use borough_proto::rest::http_api::{headers, parse_time};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
-use jepsen_tests::cluster::{indexes, replicas, reshard};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT, indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::json;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use borough_proto::replicas::Role;
+use borough_proto::cluster::replicas::Role;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::run_plain;
 use jepsen_tests::cluster::replicas::{compare, held, lists};

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{self, Cluster, HEAL_LIMIT, Node, Options, Preload, Router};

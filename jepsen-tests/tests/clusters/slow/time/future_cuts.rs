@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::format::{decode_json, encode_json};
-use borough_proto::http_api::parse_time;
-use borough_proto::token::now_ms;
+use borough_proto::cluster::token::now_ms;
+use borough_proto::rest::http_api::parse_time;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};

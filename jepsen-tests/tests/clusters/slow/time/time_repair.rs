@@ -1,14 +1,14 @@
 //! `borough cluster repair-time`, after a clock that was wrong at boot and on the future times that release 0.4 stored.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
-use borough_proto::http_api::{format_time, parse_time};
-use borough_proto::token::now_ms;
+use borough_proto::cluster::token::now_ms;
+use borough_proto::health::conditions::Kind;
+use borough_proto::rest::http_api::{format_time, parse_time};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, Preload};
+use jepsen_tests::fault::preload;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::fault::preload::{self};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

@@ -1,11 +1,12 @@
 use std::time::Duration;
 
-use borough_proto::format::{V7, V8};
+use borough_proto::cluster::format::{V7, V8};
 use borough_proto::limits::{CLUSTER_CONDITIONS_BYTES_MAX, COLLECTIONS_MAX};
-use borough_proto::wire::{self, IndexState, catalog_command::Change};
+use borough_proto::wire::catalog_command::Change;
+use borough_proto::wire::{self, IndexState};
 
-use crate::builds;
 use crate::observe::Observed;
+use crate::operations::builds;
 
 fn record(catalog: &mut wire::Catalog, change: Change) -> wire::CatalogReply {
     crate::catalog::apply(catalog, wire::CatalogCommand { change: Some(change) })

@@ -1,12 +1,12 @@
 //! What the status says while the planner gives new nodes their share.
 
-use borough_proto::format;
-use borough_proto::http_api::Growth;
+use borough_proto::cluster::format;
+use borough_proto::rest::http_api::Growth;
 use borough_proto::wire::reshard_change::Action;
 
 use super::*;
-use crate::PlacementConfig;
-use crate::{growth, reshard};
+use crate::operations::reshard;
+use crate::{PlacementConfig, growth};
 
 /// The documents of the whole cluster.
 const BYTES: u64 = 4000;

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use borough_proto::conditions::Kind;
-use borough_proto::diagnostics::{LostFiles, NodeDiagnostics};
+use borough_proto::health::conditions::Kind;
+use borough_proto::health::diagnostics::{LostFiles, NodeDiagnostics};
 
 use super::*;
-use crate::config::Config;
+use crate::base::config::Config;
 use crate::control::conditions::document;
 
 const PROMISE: &str = "the cluster keeps serving and loses no data if any";
@@ -92,7 +92,7 @@ fn a_voter_counts_only_if_it_can_take_over() {
         let mut observed = observed(1..=2);
         observed.report(wire::NodeReport { node: 3, replicas, voters_behind, ..Default::default() });
         let catalog = wire::Catalog { map: Some(map(3, 3, 3)), ..Default::default() };
-        let state = crate::placement::status::document(&catalog, &observed).shards.remove(0).state;
+        let state = borough_placement::status::document(&catalog, &observed).shards.remove(0).state;
         (state, document(&catalog, &observed, &Config::default(), 0).spare_nodes.unwrap())
     };
     let open = |behind| vec![wire::ReplicaReport { replica: 3, behind, ..Default::default() }];

@@ -138,7 +138,7 @@ fn writing_under_all_indexes_and_rules_counts_nothing() {
 
 #[test]
 fn a_leader_parses_no_more_conditions_than_the_default_budget_pays_for() {
-    let (mut shard, budget) = (large(), Some(borough_proto::work::BUDGET_DEFAULT));
+    let (mut shard, budget) = (large(), Some(borough_proto::data::work::BUDGET_DEFAULT));
     let padded = planned("a", json!({"check": true, "if": format!("n ={}1", " ".repeat(60_000))}));
     let mut malformed = padded.clone();
     malformed.options.as_mut().unwrap().condition = Some("n =".to_owned());

@@ -1,9 +1,9 @@
 //! Retries after restores, for records with and without their collections.
 
-use borough_proto::format::{V7, V8};
-use borough_proto::idempotency::written_collections;
+use borough_proto::cluster::format::{V7, V8};
+use borough_proto::data::idempotency::written_collections;
 use borough_proto::wire::{self, OpStatus};
-use borough_proto::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
+use borough_query::writes::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
 
 use crate::documents::copy::Selection;
 use crate::tests::{Shard, check, close, command, given, put, unit};

@@ -7,8 +7,8 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use borough_proto::query::path::{Lookup, Reached, Step, steps};
 use borough_proto::wire::OpStatus;
+use borough_query::language::path::{Lookup, Reached, Step, steps};
 
 /// A new value, with the names of the objects that must be made around it, innermost first.
 type Nested<'p> = (Vec<Cow<'p, str>>, String);

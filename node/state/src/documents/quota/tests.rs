@@ -1,6 +1,6 @@
 //! Sizes against the documents over random logs, and quotas where they meet transactions, expiry and older data.
 
-use borough_proto::format::{V3, V4};
+use borough_proto::cluster::format::{V3, V4};
 use borough_proto::wire::OpStatus::{
     Aborted, Blocked, CollectionFull, Created, Deleted, Merged, PartitionFull, Replaced,
 };

@@ -1,11 +1,11 @@
 //! Updates, the options of operations and the deletion of partitions, entry by entry.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::{self, ChangeKind, OpStatus};
-use borough_proto::write::{Change, TTL_NONE_MS, Write};
+use borough_query::writes::write::{Change, TTL_NONE_MS, Write};
 
 use crate::tests::{Shard, check, command, delete, merge, op, put, statuses, ttl, unit};
 use crate::txn::step_unit;

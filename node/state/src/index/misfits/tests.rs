@@ -1,7 +1,9 @@
 //! One shard in the rounds of a build.
 
-use borough_proto::format::{V3, V4, V8};
-use borough_proto::wire::{self, OpStatus, Txn, index_task::Task, step::Kind};
+use borough_proto::cluster::format::{V3, V4, V8};
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, OpStatus, Txn};
 use bytes::Bytes;
 
 use crate::index::{Index, Indexes, next_backfill, progress, violations};

@@ -8,12 +8,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::work::Work;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, TRANSACTION_CLAIMS_MAX};
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::{array_without, document_without};
-use borough_proto::wire::{self, ChangeKind, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
-use borough_proto::work::Work;
+use borough_proto::wire::op_reply::ReferenceRefusal;
+use borough_proto::wire::reference::OnDelete;
+use borough_proto::wire::{self, ChangeKind, OpStatus};
+use borough_query::index::reference::{array_without, document_without};
+use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
 use super::lookup::{Finder, collection_of, stored_targets};
@@ -24,7 +27,6 @@ use crate::changes::Change;
 use crate::documents::merge::{self, Edits, Merged};
 use crate::documents::record::Record;
 use crate::index::Index;
-use crate::store::StoreError;
 use crate::{Apply, SLOT_MAX, View, keys, status};
 
 /// The work of one change, besides its bytes.

@@ -2,14 +2,14 @@
 
 use std::ops::Bound;
 
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::hidden_keys;
+use borough_node_storage::store::StoreError;
+use borough_proto::data::work::Work;
 use borough_proto::wire::{IndexInfo, IndexProgress};
-use borough_proto::work::Work;
+use borough_query::index::reference::hidden_keys;
+use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
 use crate::documents::record::Record;
-use crate::store::StoreError;
 use crate::{View, keys};
 
 const STEP_BYTES_MAX: usize = 256 << 10;

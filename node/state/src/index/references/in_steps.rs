@@ -11,9 +11,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DEPTH_MAX};
-use borough_proto::wire::{self, op_reply::ReferenceRefusal, reference::OnDelete};
+use borough_proto::wire;
+use borough_proto::wire::op_reply::ReferenceRefusal;
+use borough_proto::wire::reference::OnDelete;
 use bytes::Bytes;
 
 use super::cascade::{OnConflict, without_target};
@@ -24,7 +27,6 @@ use crate::apply::refusal::{Refusal, Stop, blocked_if};
 use crate::documents::delete_all::STEP_BYTES_MAX;
 use crate::documents::record::Record;
 use crate::index::Index;
-use crate::store::StoreError;
 use crate::{Apply, View, keys};
 
 /// The weight of the cycles that cannot be cut, and so must go in one step.

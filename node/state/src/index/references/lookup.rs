@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
-use borough_proto::query::path::Lookup;
-use borough_proto::query::reference::{Unfit, distinct_keys, row_value};
-use borough_proto::query::row::{Source, partition_prefix};
+use borough_node_storage::store::{KeyRange, StoreError};
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::work::Work;
+use borough_proto::wire::op::Action;
 use borough_proto::wire::op_reply::ReferenceRefusal;
-use borough_proto::wire::{self, IndexInfo, op::Action, reference::OnDelete, subscription_task::Task};
-use borough_proto::work::Work;
+use borough_proto::wire::reference::OnDelete;
+use borough_proto::wire::subscription_task::Task;
+use borough_proto::wire::{self, IndexInfo};
+use borough_query::index::reference::{Unfit, distinct_keys, row_value};
+use borough_query::index::row::{Source, partition_prefix};
+use borough_query::language::path::Lookup;
 use bytes::Bytes;
 use prost::Message as _;
 
@@ -22,10 +26,9 @@ use crate::documents::record::{Borrowed, Record};
 use crate::index::misfits::Rule;
 use crate::index::rows::RowRecord;
 use crate::index::{Index, Indexes};
-use crate::store::{KeyRange, StoreError};
 use crate::{Apply, View, Visibility, damaged, keys, visibility};
 
-// The prices of work, as in `borough_proto::work`.
+// The prices of work, as in `borough_proto::data::work`.
 /// The price of looking up a target, or the start of its referrers.
 pub(super) const LOOKUP_PRICE: u64 = 2048;
 /// The price of each row of a referrer.
@@ -49,7 +52,6 @@ impl Index {
 }
 
 impl Indexes {
-    #[doc(hidden)]
     pub fn has_references(&self) -> bool {
         !self.by_target.is_empty()
     }
@@ -70,7 +72,6 @@ impl Indexes {
         self.references_to(target).filter(|reference| reference.rule() != Rule::Accept)
     }
 
-    #[doc(hidden)]
     pub fn is_guarded(&self, collection: u32) -> bool {
         self.guarding(collection).next().is_some()
     }
@@ -81,7 +82,6 @@ impl Indexes {
     }
 
     /// What the deletions among `ops` may do to other documents: deletes and patches that have only their collection.
-    #[doc(hidden)]
     pub fn cascades<'a>(&self, ops: impl Iterator<Item = &'a wire::Op>) -> Vec<wire::Op> {
         if !self.has_references() {
             return Vec::new();
@@ -118,7 +118,6 @@ impl Indexes {
     }
 
     /// What the deletions of `command` may do to other documents: deletes and patches that have only their collection.
-    #[doc(hidden)]
     pub fn cascades_of(&self, command: &wire::Command) -> Vec<wire::Op> {
         if let Some(Task::Redrive(letters)) =
             command.subscription_task.as_ref().and_then(|task| task.task.as_ref())
@@ -132,7 +131,6 @@ impl Indexes {
 
     /// Whether `command` would store or unset documents for a leader whose map is older than the confirmed rules, or
     /// cascade by a revision for which that leader has checked neither rules nor rights.
-    #[doc(hidden)]
     pub fn may_lack_rules(&self, command: &wire::Command) -> bool {
         self.closed.may_lack_rules(command)
             || (command.map_epoch < self.revision && !self.cascades_of(command).is_empty())
@@ -141,7 +139,6 @@ impl Indexes {
     }
 
     /// The targets that `ops` name, as far as that shows without the stored documents. Only lock queues may use this.
-    #[doc(hidden)]
     pub fn targets_of(&self, ops: &[wire::Op]) -> BTreeSet<Bytes> {
         let (mut targets, work) = (BTreeSet::new(), Work::unlimited());
         for op in ops.iter().filter(|op| self.has_references() && op.stores()) {

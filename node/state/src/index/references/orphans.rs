@@ -5,7 +5,9 @@
 
 use std::sync::Arc;
 
-use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal};
+use borough_node_storage::store::StoreError;
+use borough_proto::wire::op_reply::ReferenceRefusal;
+use borough_proto::wire::{self, OpStatus};
 
 use super::lookup::{Finder, Referrer, collection_of, is_lasting, referrers};
 use super::{Notes, refusal};
@@ -13,7 +15,6 @@ use crate::apply::refusal::Stop;
 use crate::documents::record::Record;
 use crate::index::Index;
 use crate::index::misfits::Rule;
-use crate::store::StoreError;
 use crate::{Apply, View, status};
 
 /// The referrers of lost targets that one entry lists. It leaves the others to the backfill (I8).

@@ -11,9 +11,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use borough_proto::format::Feature;
+use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::limits::{CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX};
-use borough_proto::wire::{self, OpStatus, op_reply::ReferenceRefusal, reference::OnDelete};
+use borough_proto::wire::op_reply::ReferenceRefusal;
+use borough_proto::wire::reference::OnDelete;
+use borough_proto::wire::{self, OpStatus};
 use bytes::Bytes;
 
 use super::cascade::{OldBody, OnConflict};
@@ -23,7 +26,6 @@ use crate::apply::refusal::{Stop, blocked_if};
 use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::index::Index;
 use crate::index::misfits::Rule;
-use crate::store::StoreError;
 use crate::{Apply, View, status};
 
 /// The links within cycles that a step follows before it cuts them.

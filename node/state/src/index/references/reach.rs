@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::wire::reference::OnDelete;
 use bytes::Bytes;
 
@@ -16,7 +17,6 @@ use crate::apply::overlay::Overlay;
 use crate::documents::delete_all::{STEP_BYTES_MAX, STEP_DOCUMENTS_MAX};
 use crate::documents::record::Record;
 use crate::index::{Index, Indexes};
-use crate::store::StoreError;
 
 /// What one step may read besides the documents that it changes.
 const READ_BYTES_MAX: usize = 64 << 20;

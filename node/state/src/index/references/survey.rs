@@ -7,15 +7,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::limits::CASCADE_DEPTH_MAX;
-use borough_proto::wire::{self, reference::OnDelete};
+use borough_proto::wire;
+use borough_proto::wire::reference::OnDelete;
 use bytes::Bytes;
 
 use super::lookup::{Referrer, collection_of, referrers};
 use super::reach::{Fate, Reach};
 use crate::apply::overlay::Overlay;
 use crate::index::{Index, Indexes};
-use crate::store::StoreError;
 use crate::{View, keys};
 
 /// The most documents whose referrers a pass checks, and the most bytes of their keys.

@@ -7,10 +7,13 @@ mod shared;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use borough_proto::format::{V6, V8};
+use borough_proto::cluster::format::{V6, V8};
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::op::Action;
 use borough_proto::wire::op_reply::ReferenceRefusal as Why;
 use borough_proto::wire::reference::OnDelete;
-use borough_proto::wire::{self, ChangeKind, OpStatus, Txn, index_task::Task, op::Action, step::Kind};
+use borough_proto::wire::step::Kind;
+use borough_proto::wire::{self, ChangeKind, OpStatus, Txn};
 use proptest::prelude::*;
 use prost::Message as _;
 use serde_json::{Value, json};

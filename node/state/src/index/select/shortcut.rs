@@ -5,13 +5,13 @@
 
 use std::ops::Bound;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::limits::SHORTCUT_KEYS_MAX;
-use borough_proto::query::Invalid;
 use borough_proto::wire::Shortcut;
+use borough_query::Invalid;
 use bytes::Bytes;
 
 use super::{Run, Selector, words};
-use crate::store::StoreError;
 use crate::{View, keys};
 
 /// Makes one run of documents for each partition, and adds the rows of the matches elsewhere.

@@ -11,15 +11,15 @@ mod tests;
 
 use std::ops::Bound;
 
+use borough_node_storage::store::StoreError;
 use borough_proto::limits::LOOKED_UP_WORDS_MAX;
-use borough_proto::query::row::Source;
-use borough_proto::query::words::rules_out;
 use borough_proto::wire::WordRows;
+use borough_query::index::row::Source;
+use borough_query::language::words::rules_out;
 use bytes::Bytes;
 
 use super::{Run, Selector};
 use crate::documents::record::Borrowed;
-use crate::store::StoreError;
 use crate::{View, keys};
 
 /// The rarest word is the one whose first so many rows reach furthest.

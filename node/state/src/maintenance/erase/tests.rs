@@ -1,10 +1,12 @@
 //! Erasures of the id "a", whose documents say "secret".
 
-use borough_proto::format;
-use borough_proto::positions::HashRange;
-use borough_proto::subscription::TYPES;
+use borough_proto::cluster::format;
+use borough_proto::data::positions::HashRange;
+use borough_proto::data::subscription::TYPES;
+use borough_proto::wire::op::Action;
+use borough_proto::wire::step::Kind;
 use borough_proto::wire::subscription_task::Task;
-use borough_proto::wire::{ChangeKind, Images, OpStatus, op::Action, step::Kind};
+use borough_proto::wire::{ChangeKind, Images, OpStatus};
 
 use super::*;
 use crate::changes::{Query, Rules};

@@ -1,6 +1,6 @@
 //! The size limit, age and seeks of a backlog through repeated merges and splits.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 
 use super::*;
 use crate::subscriptions::tests::peek_afresh;
@@ -34,7 +34,7 @@ fn reshard(mut sources: Vec<(HashRange, Shard)>, ranges: &[HashRange]) -> Vec<(H
         let header = Header { reshard: 0, ..shard.header() };
         let changes =
             vec![(Bytes::from_static(&keys::HEADER), Some(prost::Message::encode_to_vec(&header).into()))];
-        shard.view.write(crate::store::Batch { changes });
+        shard.view.write(borough_node_storage::store::Batch { changes });
     }
     let mut targets: Vec<_> = ranges.iter().map(|&hashes| (hashes, at_format_3(target()))).collect();
     begin(&mut sources);

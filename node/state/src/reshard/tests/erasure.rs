@@ -1,6 +1,6 @@
 //! The targets hold no document that their sources have lost, because an erasure finds only the sources' copies (I20).
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::step_reply::State;
 

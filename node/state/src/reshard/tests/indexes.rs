@@ -1,6 +1,6 @@
 //! Indexes that are built while their shard is split or merged.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 use borough_proto::wire::index_task::Task as IndexTask;
 
 use super::*;

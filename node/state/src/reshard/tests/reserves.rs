@@ -1,6 +1,6 @@
 //! A split or merge takes from no reader the room that its change records had.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 
 use super::tokens::{of_collection, reshard, token, trim, watch};
 use super::*;

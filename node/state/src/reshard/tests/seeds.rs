@@ -1,10 +1,11 @@
 //! Targets that start from seeds end up like those that are copied through their logs.
 
-use borough_proto::{ReplicaId, format};
+use borough_node_storage::store::{Batch, Engine as _, MemoryEngine, SpaceId, StoreError};
+use borough_proto::ReplicaId;
+use borough_proto::cluster::format;
 
 use super::*;
 use crate::reshard::seed::{Checkpoint, Seeder, Target};
-use crate::store::{Batch, Engine as _, MemoryEngine, SpaceId, StoreError};
 use crate::tests::ttl;
 
 const THIRDS: [HashRange; 3] = [

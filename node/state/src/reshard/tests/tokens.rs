@@ -1,6 +1,6 @@
 //! Through any series of splits and merges, a watcher's token expires only if the watcher has missed a change.
 
-use borough_proto::format;
+use borough_proto::cluster::format;
 
 use super::*;
 use crate::changes::record_key;

@@ -1,7 +1,7 @@
 //! Backups of a subscription under random work, and what a restore does to its shard.
 
-use borough_proto::format::Feature;
-use borough_proto::positions::{HashRange, Positions};
+use borough_proto::cluster::format::Feature;
+use borough_proto::data::positions::{HashRange, Positions};
 
 use super::*;
 use crate::changes::{Query, Rules, read_page};

@@ -2,11 +2,11 @@
 
 mod restored;
 
-use borough_proto::http_api::format_time;
+use borough_node_storage::store::{Engine as _, MemoryEngine, SpaceId};
+use borough_proto::rest::http_api::format_time;
 
 use super::*;
 use crate::revive::Seed;
-use crate::store::{Engine as _, MemoryEngine, SpaceId};
 use crate::tests::{check, merge};
 use crate::txn::step_unit;
 

@@ -2,9 +2,10 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use borough_node_storage::store::Scan;
+
 use super::*;
 use crate::Memory;
-use crate::store::Scan;
 use crate::subscriptions::select::select_among;
 use crate::tests::apply_next;
 

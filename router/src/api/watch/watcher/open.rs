@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use borough_proto::ClusterMap;
-use borough_proto::error::ProblemType;
-use borough_proto::positions::HashRange;
+use borough_proto::data::positions::HashRange;
+use borough_proto::rest::error::ProblemType;
 use borough_proto::wire::{ChangeFilter, Images};
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
@@ -212,7 +212,7 @@ fn check_width(map: &ClusterMap, range: HashRange) -> Result<(), Refusal> {
 
 #[cfg(test)]
 mod tests {
-    use borough_proto::positions::Positions;
+    use borough_proto::data::positions::Positions;
 
     use super::*;
 

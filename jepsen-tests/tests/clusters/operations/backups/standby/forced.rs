@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::document::parse_etag;
+use borough_proto::data::document::parse_etag;
 use borough_proto::wire;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::HEAL_LIMIT;

@@ -1,6 +1,6 @@
 //! Renewals under a faked clock: by a machine with the CA's key, by `borough cert renew`, and after expiry.
 
-use borough_proto::tls::Certificate;
+use borough_net::tls::Certificate;
 
 use super::*;
 

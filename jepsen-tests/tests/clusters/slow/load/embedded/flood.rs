@@ -5,13 +5,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use axum::http::Request;
-use borough::local_cluster::{LocalCluster, Options};
+use borough_launch::local_cluster::{LocalCluster, Options};
 use borough_launch::plain_http::Http;
 use bytes::Bytes;
 use futures::future::{join_all, join5};
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::HEAL_LIMIT;
-use jepsen_tests::cluster::binary;
+use jepsen_tests::cluster::{HEAL_LIMIT, binary};
 use jepsen_tests::wait::until;
 use tokio::net::TcpStream;
 

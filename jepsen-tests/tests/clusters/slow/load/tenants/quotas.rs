@@ -2,12 +2,11 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::{Client, Error, ProblemType};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use borough_proto::limits::DEADLINE_MAX;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::reshard;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

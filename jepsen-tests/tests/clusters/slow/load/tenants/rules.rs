@@ -1,10 +1,9 @@
 //! Rules and partial indexes through REST and the command line.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::error::ProblemType;
+use borough_proto::rest::error::ProblemType;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::indexes;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, indexes};
 use jepsen_tests::http::{Call, Http};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};

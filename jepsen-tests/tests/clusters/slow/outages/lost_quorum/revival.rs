@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::document::parse_etag;
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::{Revival, ShardStatus};
-use borough_proto::key::hash_id;
+use borough_proto::cluster::key::hash_id;
+use borough_proto::data::document::parse_etag;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::{Revival, ShardStatus};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, indexes};
 use jepsen_tests::http::Http;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::key::{hash_id, ranges};
+use borough_proto::cluster::key::{hash_id, ranges};
 use jepsen_tests::cluster::{Cluster, Node, Options};
 use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::http::Call;

@@ -3,17 +3,17 @@
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::{Point, Storage, read_documents};
-use borough_proto::error::ProblemType;
-use borough_proto::http_api::headers;
+use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::http_api::headers;
 use futures::future::try_join_all;
 use jepsen_tests::check_eq;
-use jepsen_tests::cluster::{Cluster, Options};
-use jepsen_tests::cluster::{indexes, replicas, reshard};
+use jepsen_tests::cluster::{Cluster, Options, indexes, replicas, reshard};
 use jepsen_tests::http::Http;
 use jepsen_tests::load::lister::{fill, verify};
 use jepsen_tests::wait::until;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
-use borough_proto::http_api::RebalancePlan;
+use borough_proto::rest::http_api::RebalancePlan;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::wait::until;

@@ -6,11 +6,11 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_launch::proxy::{End, Rule};
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Node, Options};
 use jepsen_tests::fault::breakpoint::HeldStart;
 use jepsen_tests::fault::preload::layout::Word;
-use jepsen_tests::proxy::{End, Rule};
 use jepsen_tests::wait::until;
 use serde_json::{Value, json};
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cases::Cases;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
 use jepsen_tests::wait::until;

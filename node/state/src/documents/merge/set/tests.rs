@@ -1,9 +1,9 @@
 //! Edits and adds give the bytes and the refusals of release 0.4, which changed one field after another (I5).
 
+use borough_proto::data::work::Work;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
-use borough_proto::query::path::{find, is_extended};
 use borough_proto::wire;
-use borough_proto::work::Work;
+use borough_query::language::path::{find, is_extended};
 use proptest::prelude::*;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Deleting one document in steps, and the documents that refusals name.
 
-use borough_proto::format::V7;
+use borough_proto::cluster::format::V7;
 use borough_proto::limits::CASCADE_DEPTH_MAX;
 
 use super::*;

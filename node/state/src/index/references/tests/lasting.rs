@@ -1,6 +1,6 @@
 //! What data format 7 adds: enforcement during a check, revisions, and hidden keys.
 
-use borough_proto::format::V7;
+use borough_proto::cluster::format::V7;
 
 use super::*;
 use crate::index::HiddenSearch;

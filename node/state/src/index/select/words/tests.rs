@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
-use borough_proto::http_api::{IndexDefinition, IndexField, QueryRequest};
+use borough_proto::ClusterMap;
+use borough_proto::cluster::format;
+use borough_proto::data::work::BUDGET_DEFAULT;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, INDEXED_WORDS_MAX};
-use borough_proto::query::search::Search;
-use borough_proto::wire::{self, IndexState, OpStatus, index_task::Task};
-use borough_proto::work::BUDGET_DEFAULT;
-use borough_proto::{ClusterMap, format};
+use borough_proto::rest::http_api::{IndexDefinition, IndexField, QueryRequest};
+use borough_proto::wire::index_task::Task;
+use borough_proto::wire::{self, IndexState, OpStatus};
+use borough_query::planner::search::Search;
 use proptest::prelude::*;
 use serde_json::json;
 

@@ -1,7 +1,7 @@
 //! The promise while jobs pile up, and while idempotency keys have no room.
 
 use anyhow::Result;
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::fault::preload::layout::Word;
 use serde_json::json;
 

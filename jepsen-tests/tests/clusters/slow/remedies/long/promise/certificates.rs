@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Result;
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use futures::future::try_join_all;
 
 use super::Trial;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cluster::replicas::lists;
 use jepsen_tests::cluster::{HEAL_LIMIT, Node};
 use jepsen_tests::fault::preload::layout::Word;

@@ -1,7 +1,7 @@
 //! The promise while a running node is far behind, in applying its log or in receiving a snapshot.
 
 use anyhow::{Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cluster::HEAL_LIMIT;
 use jepsen_tests::wait::until;
 use nix::sys::signal::Signal;

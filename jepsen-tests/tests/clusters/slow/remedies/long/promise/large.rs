@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use jepsen_tests::cluster::{HEAL_LIMIT, Options};
 use jepsen_tests::wait::until;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, ensure};
 use borough_client::http_api::StorageEngine;
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::cluster::{HEAL_LIMIT, Options};
 use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::fault::preload::layout::Word;

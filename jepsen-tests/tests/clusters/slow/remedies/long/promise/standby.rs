@@ -1,7 +1,7 @@
 //! The promise of a standby, whose writes are the cuts that it installs.
 
 use anyhow::{Context as _, Result, ensure};
-use borough_proto::conditions::Kind;
+use borough_proto::health::conditions::Kind;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::Process;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options};

@@ -3,12 +3,11 @@
 use std::path::Path;
 
 use anyhow::{Context as _, Result, ensure};
-use borough::local_cluster::{node_dir, read_runtime};
-use borough_proto::http_api::headers;
+use borough_launch::local_cluster::{node_dir, read_runtime};
+use borough_proto::rest::http_api::headers;
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::process::{Process, run_plain};
-use jepsen_tests::cluster::reshard;
-use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT};
+use jepsen_tests::cluster::{Cluster, HEAL_LIMIT, Options, STOP_LIMIT, reshard};
 use jepsen_tests::fault::breakpoint::Breakpoint;
 use jepsen_tests::http::Http;
 use jepsen_tests::wait::until;

@@ -1,0 +1,41 @@
+//! `borough aggregate`: prints counts, sums, averages and extremes, one group per line.
+
+use anyhow::Result;
+use borough_client::{Json, Search};
+use borough_proto::rest::http_api::AggregateReply;
+use borough_transfer::export::one_line;
+
+use crate::cli::AggregateArgs;
+use crate::commands::client;
+use crate::commands::data::documents::{COUNT_DEADLINE, sort_keys};
+use crate::exit::{print_data, say};
+
+/// # Errors
+/// When no index narrows the filter, or the result is past a limit.
+pub async fn run(args: AggregateArgs) -> Result<()> {
+    let client = client(&args.target)?;
+    let search: Search<Json> = match &args.partition {
+        None => client.raw(&args.collection).search(),
+        Some(id) => client.sorted(&args.collection).search_partition(id),
+    };
+    let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
+    let search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
+    let search = if args.scan { search.scan() } else { search };
+    let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
+    let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+    let AggregateReply { items, warnings, .. } = search.aggregate_with_warnings(&group_by, &select).await?;
+    for item in &items {
+        print_data(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
+    }
+    for warning in warnings {
+        say(&format!("warning: {warning}"));
+    }
+    for (name, _) in select {
+        match items.iter().filter_map(|item| *item.skipped.get(name)?).sum::<u64>() {
+            0 => {}
+            1 => say(&format!("warning: {name} skipped 1 value that is not a number")),
+            count => say(&format!("warning: {name} skipped {count} values that are not numbers")),
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,8 @@
+//! The meta leader's decisions in each kind of operation other than a move.
+
+pub mod builds;
+pub mod conversion;
+pub mod purge;
+pub mod reshard;
+pub mod revival;
+pub mod time_repair;

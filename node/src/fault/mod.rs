@@ -1,6 +1,0 @@
-//! Faults that tests inject into a node. Each needs a Cargo feature, so a default build contains none.
-
-pub mod planted;
-pub mod reorder;
-
-pub use borough_storage::fault::{crash, defect};

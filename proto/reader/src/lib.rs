@@ -1,0 +1,102 @@
+//! Reads that take several requests: queries, counts, lookups by a unique value and consistent multi-document reads.
+//!
+//! If one shard fails, the read fails. There are no partial results.
+
+use borough_net::exchange::forward::failure;
+use borough_net::exchange::{Answer, ForwardError, Forwarder, Why};
+use borough_proto::rest::error::{Outcome, Problem};
+use borough_proto::{ClusterMap, ShardId, wire};
+use tokio::time::Instant;
+
+mod aggregate;
+pub mod costly;
+mod expand;
+mod omission;
+mod pace;
+mod query;
+mod sample;
+mod scope;
+#[cfg(test)]
+#[path = "../../net/src/exchange/scripted.rs"]
+mod scripted;
+mod select;
+mod snapshot;
+mod sort;
+mod walk;
+
+pub use expand::{Expanded, Referrer};
+pub use query::Found;
+pub use select::Selected;
+
+/// What a read needs from the request that it serves.
+pub trait ReadContext: Send + Sync {
+    /// How fresh a read of `shard` must be; `None` is linearizable.
+    fn freshness(&self, shard: ShardId) -> Option<wire::Freshness>;
+
+    /// Likewise for a read that follows from earlier answers. In a session, it must not go back behind those.
+    fn later_freshness(&self, shard: ShardId) -> Option<wire::Freshness> {
+        self.freshness(shard)
+    }
+
+    /// The only ids that the caller may read in this collection, or `None` for all. The reader asks for no others.
+    fn readable_ids(&self, _collection: &str) -> Option<Vec<&str>> {
+        None
+    }
+
+    /// Counts one batch of the targets of `expand` against the caller's limits.
+    fn admit_batch(&self, _is_first: bool) -> Result<(), Problem> {
+        Ok(())
+    }
+
+    /// The number of such batches that those limits admit after a long pause.
+    fn batches_max(&self) -> usize {
+        usize::MAX
+    }
+
+    /// Says how many such batches a retry needs, after one was refused.
+    fn lacks_batches(&mut self, _count: usize) {}
+
+    /// The shards that may hold a document that the request's session has seen. By default, all of them.
+    fn seen_shards(&self, map: &ClusterMap) -> Vec<ShardId> {
+        map.shards().iter().map(|shard| ShardId(shard.id)).collect()
+    }
+
+    /// Records an answer for the session token.
+    fn observe<T>(&mut self, answer: &Answer<T>);
+
+    /// Records the rows that a node has read for a query, also if that fails later.
+    fn examined(&mut self, _rows: u64) {}
+
+    /// Accounts for buffered groups. `false` ends the read as overloaded.
+    fn reserve_bytes(&self, _bytes: usize) -> bool {
+        true
+    }
+
+    /// Accounts for a buffered document. `false` ends the read as overloaded.
+    fn reserve(&self, _document: &wire::Document) -> bool {
+        true
+    }
+}
+
+/// Runs the reads of one request.
+pub struct Reader<'a, C> {
+    pub forwarder: &'a Forwarder,
+    pub map: &'a ClusterMap,
+    pub deadline: Instant,
+    pub context: C,
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    fn shard_of(&self, id: &str) -> Result<ShardId, ForwardError> {
+        let shard = self.map.shard_of_id(id).map(|shard| ShardId(shard.id));
+        shard.ok_or_else(|| failure(ShardId(0), Why::Unavailable, "the cluster has no shards yet"))
+    }
+
+    fn reserve(&self, document: &wire::Document) -> Result<(), ForwardError> {
+        if self.context.reserve(document) {
+            return Ok(());
+        }
+        let detail = "too much response data in flight (limits.answer-bytes-max)";
+        Err(failure(self.shard_of(&document.id)?, Why::Overloaded, detail))
+    }
+}

@@ -1,0 +1,79 @@
+//! Reads a few documents, to tell whether a plan misses matches that a scan would find.
+//!
+//! A scan to find out would cost more than the query, so a sample is bounded in rows and time, and may have no answer.
+
+use borough_proto::{ShardId, wire};
+use borough_query::index::row::partition_prefix;
+use tokio::time::{Instant, timeout_at};
+
+use super::{ReadContext, Reader};
+
+/// A sample divides these rows among the shards, so that it costs about as much as a page.
+const ROWS: usize = 256;
+const SHARD_ROWS_MIN: usize = 16;
+const SHARD_BYTES_MAX: u32 = 256 << 10;
+/// A sample may take this part of the request's remaining time.
+const TIME_PART: u32 = 4;
+
+/// The matches among the first documents of some shards, cut down to the fields that were asked for.
+struct Sample {
+    matches: Vec<wire::Document>,
+    /// The shards have no further documents.
+    is_complete: bool,
+}
+
+impl<C: ReadContext> Reader<'_, C> {
+    /// Whether a document meets `filter`. `None` if a sample cannot tell.
+    pub(super) async fn finds_in_sample(
+        &mut self,
+        collection: u32,
+        partition: Option<&str>,
+        filter: String,
+    ) -> Option<bool> {
+        let choice = partition
+            .map(|id| wire::Choice { values: vec![partition_prefix(id).into()], ..Default::default() });
+        let select = wire::Select { filter, choices: choice.into_iter().collect(), ..Default::default() };
+        let shards = self.shards(partition).ok()?;
+        let sample = self.read_sample(collection, &shards, select).await?;
+        if sample.matches.is_empty() { sample.is_complete.then_some(false) } else { Some(true) }
+    }
+
+    fn sample_deadline(&self) -> Instant {
+        Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART
+    }
+
+    /// `None` if a shard does not answer in time.
+    async fn read_sample(
+        &mut self,
+        collection: u32,
+        shards: &[ShardId],
+        mut select: wire::Select,
+    ) -> Option<Sample> {
+        let rows = u32::try_from((ROWS / shards.len().max(1)).max(SHARD_ROWS_MIN)).ok()?;
+        select.rows_max = rows;
+        select.bytes_max = SHARD_BYTES_MAX;
+        select.projects = true;
+        let scan = wire::IndexScan {
+            collection,
+            limit: rows,
+            limit_bytes: SHARD_BYTES_MAX,
+            select: Some(Box::new(select)),
+            ..Default::default()
+        };
+        let until = self.sample_deadline();
+        let mut sample = Sample { matches: Vec::new(), is_complete: true };
+        // In a large collection, the first shard already has more than its part.
+        let (first, others) = shards.split_at_checked(1)?;
+        for asked in [first, others] {
+            let scans: Vec<_> = asked.iter().map(|&shard| (shard, scan.clone())).collect();
+            if scans.is_empty() || !sample.is_complete {
+                break;
+            }
+            let replies = timeout_at(until, self.scatter(&scans)).await.ok()?.ok()?;
+            sample.is_complete = replies.iter().all(|(_, reply)| reply.selected && reply.resume.is_none());
+            let items = replies.into_iter().flat_map(|(_, reply)| reply.items);
+            sample.matches.extend(items.filter_map(|item| item.document));
+        }
+        Some(sample)
+    }
+}

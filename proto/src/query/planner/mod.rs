@@ -1,8 +1,0 @@
-//! Chooses the index and the rows that serve a query, and points out likely mistakes in it.
-
-pub mod aggregate;
-pub(crate) mod arrays;
-pub(crate) mod checks;
-#[doc(hidden)]
-pub mod expansion;
-pub mod search;
