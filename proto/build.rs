@@ -1,24 +1,16 @@
 //! Compiles the `.proto` files without a system `protoc`.
+//!
+//! Messages in `proto/stored` reach a disk or a backup, so they only grow, and every release's must stay readable.
+//! Those in `proto/rpc` only travel between processes, and must suit the previous release.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let files = [
-        "backup",
-        "index",
-        "command",
-        "data",
-        "certificates",
-        "changes",
-        "cluster",
-        "events",
-        "raft",
-        "reshard_service",
-        "revival",
-        "security",
-        "starts",
-        "subscription_service",
-        "traffic",
-    ]
-    .map(|name| format!("proto/borough/v1/{name}.proto"));
+    let mut files = Vec::new();
+    for folder in ["proto/stored", "proto/rpc"] {
+        for entry in std::fs::read_dir(folder)? {
+            files.push(entry?.path());
+        }
+    }
+    files.sort();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     // Maps are ordered, because the catalog is replicated as bytes (I5). `Bytes` shares a document's bytes

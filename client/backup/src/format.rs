@@ -29,7 +29,7 @@
 //! A JSON file is `{"format":4,"sha256":"...","content":{...}}` and a newline. The checksum covers the bytes
 //! of `content`, preceded from format 3 on by the digits of the format.
 //!
-//! A data file is a gzip stream of `CopyRecord` messages (`proto/proto/borough/v1/install.proto`), each
+//! A data file is a gzip stream of `CopyRecord` messages (`proto/proto/stored/install.proto`), each
 //! preceded by its length as a varint. To get the state at a cut, apply the chain's pages and then its
 //! changes. For a document, the higher version wins. For an event, the last record that names it wins.
 //! Changes also have their times, which older readers ignore, so that a restore can stop between two cuts.
