@@ -72,7 +72,7 @@ pub async fn reconfigure(node: &Node, request: wire::ReconfigureRequest) -> wire
         {
             return waits(reason, Some(node.node_id()));
         }
-        if let Err(Wait { reason, catching_up }) = group.step_towards(&voters).await {
+        if let Err(Wait { reason, catching_up }) = group.reconfigure(&voters).await {
             return wire::ReconfigureReply {
                 catching_up: Some(catching_up),
                 ..waits(reason, Some(node.node_id()))

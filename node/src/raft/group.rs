@@ -400,16 +400,12 @@ impl Group {
         });
     }
 
-    /// Flushes the engine and purges the flushed log entries, keeping about the last `keep_bytes`.
+    /// Flushes the engine and purges the flushed log entries, keeping about the last `keep_bytes`. A leader also keeps what
+    /// its followers lack, if that is at most `lag_bytes_max`.
     ///
     /// # Errors
     /// A message if the group has stopped.
-    pub async fn compact(&self, keep_bytes: u64) -> Result<(), String> {
-        self.compact_sparing(keep_bytes, 0).await
-    }
-
-    /// [`Self::compact`], but a leader also keeps what its followers lack, if that is at most `lag_bytes_max`.
-    pub(super) async fn compact_sparing(&self, keep_bytes: u64, lag_bytes_max: u64) -> Result<(), String> {
+    pub(super) async fn compact(&self, keep_bytes: u64, lag_bytes_max: u64) -> Result<(), String> {
         let log = self.state.log();
         let applied = self.flush().await?;
         let (Some(first), Some((_, last))) = (log.first_index(), log.last()) else { return Ok(()) };

@@ -389,8 +389,7 @@ impl Groups {
             let (state, spare) = (&group.state, self.reserve.spare_bytes());
             let lag_bytes_max =
                 super::large::lag_bytes_max(state.data_bytes(), state.log_grows_fast(), spare);
-            let flushing =
-                tokio::time::timeout(FLUSH_TIMEOUT, group.compact_sparing(keep_bytes, lag_bytes_max));
+            let flushing = tokio::time::timeout(FLUSH_TIMEOUT, group.compact(keep_bytes, lag_bytes_max));
             match flushing.await {
                 Ok(Ok(())) => continue,
                 Ok(Err(error)) => tracing::warn!(group = %group.group, %error, "log compaction failed"),

@@ -354,12 +354,6 @@ pub struct SnapshotReceiver {
     held_bytes: usize,
 }
 
-impl Default for SnapshotReceiver {
-    fn default() -> Self {
-        Self::new(Buffers::STANDARD)
-    }
-}
-
 /// A guard for a running transfer.
 struct Receiving<'a> {
     receiver: &'a SnapshotReceiver,

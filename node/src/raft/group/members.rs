@@ -42,12 +42,7 @@ impl Group {
     ///
     /// # Errors
     /// A description of what the change is still waiting for.
-    pub async fn reconfigure(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), String> {
-        self.step_towards(voters).await.map_err(|wait| wait.reason)
-    }
-
-    /// [`Self::reconfigure`], with the kind of the wait.
-    pub(crate) async fn step_towards(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), Wait> {
+    pub(crate) async fn reconfigure(&self, voters: &BTreeMap<ReplicaId, NodeId>) -> Result<(), Wait> {
         let _one_at_a_time = self.reconfiguring.lock().await;
         // Confirm leadership first. A partitioned leader's log may hold a membership that its successor has
         // changed or never had.

@@ -261,7 +261,7 @@ fn a_damaged_follower_is_not_asked_to_lead() {
         group.state.record_damaged_peer(ReplicaId(2));
         assert_eq!(group.best_follower(), None);
         until("the leader refuses to leave", async || {
-            group.reconfigure(&members(2..=5)).await.unwrap_err().contains("can lead")
+            group.reconfigure(&members(2..=5)).await.unwrap_err().reason.contains("can lead")
         })
         .await;
         drop(group);
@@ -303,7 +303,7 @@ fn a_follower_that_lags_is_the_last_choice_as_leader() {
         assert!(group.hand_over(ReplicaId(5)).await.unwrap_err().contains("has not applied"));
         tell(None);
         assert_eq!((group.best_follower(), group.all_followers_lag()), (Some(ReplicaId(5)), true));
-        assert!(group.reconfigure(&members(2..=5)).await.unwrap_err().contains("has not applied"));
+        assert!(group.reconfigure(&members(2..=5)).await.unwrap_err().reason.contains("has not applied"));
         drop(group);
         five.stop().await;
     });

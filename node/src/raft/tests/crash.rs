@@ -260,7 +260,7 @@ fn failed_flush_stops_the_group_and_purges_nothing() {
         let group =
             Group::new(raft, state, Arc::clone(&peers), Confirmer::new(Arc::clone(&peers), peers.tasks()));
         assert_eq!(group.failure(), None);
-        group.compact(0).await.expect_err("a flush that fails is told");
+        group.compact(0, 0).await.expect_err("a flush that fails is told");
         let stopped = async {
             while metrics.borrow_watched().running_state.is_ok() {
                 metrics.changed().await.unwrap();
@@ -318,7 +318,7 @@ fn failed_drain_stops_the_group_and_purges_nothing() {
                 Confirmer::new(Arc::clone(&peers), peers.tasks()),
             );
             if by_flush {
-                group.compact(0).await.expect_err("what is not written cannot be flushed");
+                group.compact(0, 0).await.expect_err("what is not written cannot be flushed");
             }
             let stopped = async {
                 while stopped.borrow_watched().running_state.is_ok() {
