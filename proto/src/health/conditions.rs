@@ -2,7 +2,7 @@
 //!
 //! The meta leader raises them (`node/src/control/conditions/`). The rules in this folder need only the status
 //! document or one node's diagnostics, so routers and `borough doctor` also apply them, to a cluster that has no
-//! meta leader or runs an older release.
+//! meta leader.
 
 use serde::{Deserialize, Serialize};
 

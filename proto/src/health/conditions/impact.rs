@@ -29,7 +29,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         Id::REPAIR_BLOCKED => Impact::Cluster("a damaged replica cannot be rebuilt"),
         Id::REPLICAS_DIFFER => Impact::Cluster("replicas differ"),
         Id::PROMOTION_UNFINISHED => Impact::Cluster("its promotion is unfinished"),
-        // Writes slow down to its speed if it is the last follower. In releases before 0.7, it may also stay the leader.
+        // Writes slow down to its speed if it is the last follower.
         Id::SHARDS_BEHIND => Impact::Cluster("a node applies writes too slowly"),
 
         Id::NODE_DOWN => Impact::Node("is out of service"),
