@@ -169,9 +169,7 @@ mod tests {
         let trust = Trust::Certified { subject: String::new(), roles: vec![Role::Backup] };
         let peer = Peer { addr: SocketAddr::from(([127, 0, 0, 1], 1)), trust };
         let (mut allowed, mut service) = (Vec::new(), String::new());
-        for file in
-            std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/proto/rpc")).unwrap()
-        {
+        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../proto/proto/rpc")).unwrap() {
             for line in std::fs::read_to_string(file.unwrap().path()).unwrap().lines() {
                 match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
                     ["service", name, ..] => name.clone_into(&mut service),

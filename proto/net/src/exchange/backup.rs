@@ -1,10 +1,8 @@
 //! What a backup or a restore asks of the nodes. Every call finds the right node and retries by itself.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::cluster::key::hash_id;
 use borough_proto::limits::MESSAGE_BYTES_MAX;
 use borough_proto::text::secret::Secret;
 use borough_proto::text::units::millis;

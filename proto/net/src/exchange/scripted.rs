@@ -11,7 +11,6 @@ use borough_net::exchange::channel::ChannelSettings;
 use borough_net::exchange::forward::{ForwardSettings, Forwarder};
 use borough_net::exchange::mux::Limits;
 use borough_net::exchange::pool::{Caller, PoolSettings};
-use borough_proto::cluster::{format, key};
 use borough_proto::wire;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;

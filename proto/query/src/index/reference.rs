@@ -9,7 +9,6 @@ pub use self::nested::{document_without, hidden_keys};
 use borough_proto::data::work::STEP;
 use borough_proto::limits::{ARRAY_ELEMENTS_MAX, ID_BYTES_MAX, SORT_BYTES_MAX};
 use borough_proto::wire;
-use borough_proto::wire::reference::OnDelete;
 
 use crate::index::row::{BadValue, Source};
 use crate::index::value::Value;

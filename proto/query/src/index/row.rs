@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use borough_proto::cluster::key::hash_id;
 use borough_proto::data::document::{DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use borough_proto::data::work::{TIME, Work};
-use borough_proto::limits::{ARRAY_ELEMENTS_MAX, INDEX_VALUE_BYTES_MAX, UNIQUE_ARRAY_ELEMENTS_MAX};
+use borough_proto::limits::INDEX_VALUE_BYTES_MAX;
 use borough_proto::wire;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};

@@ -46,7 +46,6 @@ pub(crate) use self::query::{Query, WHOLE};
 pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, require_whole_words, rows, wanted};
 pub use self::summary::{is_overflow, rules_out};
 
-use borough_proto::cluster::format::Feature;
 use borough_proto::wire::Tokenizer;
 
 use self::tables::{COMPOSED, IN_WORDS, MARKS, REPLACED};

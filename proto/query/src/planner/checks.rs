@@ -18,7 +18,6 @@
 use borough_proto::data::time::Time;
 use borough_proto::wire::{FieldKind, PathCheck, PathUse};
 
-use crate::Invalid;
 use crate::language::path::mistakes::{self, Meant};
 use crate::language::path::{self, Found, Lookup};
 use crate::planner::arrays;

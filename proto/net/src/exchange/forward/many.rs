@@ -21,7 +21,7 @@ type Ended<T = wire::ReadReply> = Result<Answer<T>, ForwardError>;
 type Said = Result<wire::DataReply, CallError>;
 
 /// The reply to one kind of read.
-pub(crate) trait Reply: Send + Sized + 'static {
+pub trait Reply: Send + Sized + 'static {
     /// `None` if `result` does not answer such a request for so many keys.
     fn take(result: data_reply::Result, keys: usize) -> Option<Self>;
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use borough_proto::cluster::reference::name_of;
 use borough_proto::limits::REFERENCES_MAX;
-use borough_proto::rest::http_api::{self, ReferenceDefinition};
+use borough_proto::rest::http_api::ReferenceDefinition;
 use borough_proto::wire::reference::OnDelete;
 use borough_proto::wire::{self, CollectionInfo, IndexInfo};
 

@@ -5,8 +5,7 @@
 //! A string that is not a time still compares as text. A write's `if`, a partial index's `where` and a rule are never
 //! rewritten, so they need `TIMESTAMP`.
 
-use borough_proto::ClusterMap;
-use borough_proto::wire::{self, FieldKind, IndexInfo, IndexState};
+use borough_proto::{ClusterMap, wire};
 
 use super::Search;
 use crate::{Expression, Invalid};

@@ -28,10 +28,9 @@ fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) 
         OpStatus::BadValue if !reply.rule.is_empty() => {
             // Without the condition, which only administrators may read.
             let detail = format!("the document that the write would store fails the rule {}", reply.rule);
-            Some(Problem {
-                rule: Some(reply.rule.clone()),
-                ..Problem::new(ProblemType::RuleViolation, detail)
-            })
+            let mut problem = Problem::new(ProblemType::RuleViolation, detail);
+            problem.rule = Some(reply.rule.clone());
+            Some(problem)
         }
         OpStatus::BadValue
             if let Some(hint) = reply.hint.as_deref()
