@@ -293,7 +293,7 @@ fn put_collection(catalog: &mut wire::Catalog, wanted: wire::CollectionInfo) -> 
         let growth = wanted.rule_bytes().saturating_sub(current.map_or(0, wire::CollectionInfo::rule_bytes));
         let is_known = rules.conditions.iter().try_for_each(|rule| check_format(rule, map.format, "rules"));
         if let Err(invalid) =
-            validate_rules(&rules).and_then(|()| check_room(map, growth, "rules")).and(is_known)
+            validate_rules(rules).and_then(|()| check_room(map, growth, "rules")).and(is_known)
         {
             return refuse(invalid.to_string());
         }

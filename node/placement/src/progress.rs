@@ -117,7 +117,7 @@ pub fn status(
 /// Why the operation is making no progress, if it is not.
 fn wait_reason(catalog: &wire::Catalog, operation: &wire::Operation, observed: &Observed) -> Option<String> {
     if !is_open(operation) {
-        return explanation_of(&operation);
+        return explanation_of(operation);
     }
     match operation.state() {
         OperationState::Cancelling => return Some("it is being cancelled".to_owned()),

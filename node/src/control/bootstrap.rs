@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_node_storage::identity::Identity;
-use borough_node_storage::store::Engine as _;
 use borough_proto::{GroupId, NodeId, ReplicaId, limits, wire};
 use tokio::time::Instant;
 use tonic::Status;

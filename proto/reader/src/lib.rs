@@ -4,7 +4,7 @@
 
 use borough_net::exchange::forward::failure;
 use borough_net::exchange::{Answer, ForwardError, Forwarder, Why};
-use borough_proto::rest::error::{Outcome, Problem};
+use borough_proto::rest::error::Problem;
 use borough_proto::{ClusterMap, ShardId, wire};
 use tokio::time::Instant;
 

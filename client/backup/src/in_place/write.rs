@@ -8,7 +8,6 @@
 use anyhow::Result;
 use borough_net::exchange::backup::{BackupClient, BackupError};
 use borough_proto::limits::TRANSACTION_OPS_MAX;
-use borough_proto::rest::error::Problem;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, Document, OpStatus};
 use borough_proto::{ClusterMap, CollectionId};

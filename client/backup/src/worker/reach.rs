@@ -14,7 +14,7 @@ use super::{Worker, is_lost, lease};
 use crate::chains::plan::refuse_closed;
 use crate::format::Cut;
 use crate::hinted::{has_hint, hinted};
-use crate::{Chain, Event, cluster_time_ms, without_hint};
+use crate::{Chain, cluster_time_ms, without_hint};
 
 /// A shard's clock may be this far behind that of the node which tells the time.
 const CLOCK_MARGIN: Duration = Duration::from_millis(250);

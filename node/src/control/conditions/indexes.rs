@@ -134,7 +134,7 @@ fn unsafe_cascades(map: &wire::ClusterMap) -> Vec<Condition> {
 fn mistaken_paths(map: &wire::ClusterMap) -> Vec<Condition> {
     let mut of_indexes = BTreeMap::<u32, Vec<(String, String)>>::new();
     for index in &map.indexes {
-        if let Some(doubt) = doubt_of(&index) {
+        if let Some(doubt) = doubt_of(index) {
             of_indexes.entry(index.collection).or_default().push((index.label(map), doubt));
         }
     }

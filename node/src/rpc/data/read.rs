@@ -116,7 +116,7 @@ impl Reading<'_> {
             && let Some(index) = map.index_or_successor(scan.index)
         {
             let is_replaced = std::mem::replace(&mut scan.index, index.id) != index.id;
-            if scan.select.as_ref().is_some_and(|select| !has_terms_of(&select, index)) {
+            if scan.select.as_ref().is_some_and(|select| !has_terms_of(select, index)) {
                 let detail = format!(
                     "index {} splits these words differently from data format 7; try again, or upgrade this router or client",
                     index.name

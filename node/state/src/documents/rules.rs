@@ -18,7 +18,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let document =
             Source { id: &op.id, sort: op.sort.as_deref(), flags: record.flags, body: &record.body };
         let share = self.entry.budget.for_write(record.body.len(), false);
-        let failed = failed_within(&rules, document, &share.work);
+        let failed = failed_within(rules, document, &share.work);
         self.entry.budget.settle(&share)?;
         let Some((rule, misread)) = failed else { return Ok(()) };
         let reply = wire::OpReply { rule: rule.to_owned(), ..status(OpStatus::BadValue) };

@@ -178,7 +178,7 @@ impl Forwarder {
         }
     }
 
-    pub(super) fn zone(&self) -> Option<&str> {
+    pub fn zone(&self) -> Option<&str> {
         self.zone.get().map(String::as_str)
     }
 
@@ -343,7 +343,7 @@ impl Forwarder {
 }
 
 /// Whatever became of a claim, the request behind it was not sent.
-pub(super) fn nothing_applied(mut error: ForwardError) -> ForwardError {
+pub fn nothing_applied(mut error: ForwardError) -> ForwardError {
     error.outcome = Outcome::NotApplied;
     if matches!(error.why, Why::DeadlineExceeded | Why::Forgotten) {
         error.why = Why::Unavailable;

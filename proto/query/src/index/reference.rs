@@ -71,9 +71,9 @@ pub fn targets<'a>(info: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup
     };
     match json.starts_with('[').then(|| path::array(json.as_bytes())).flatten() {
         Some(elements) => {
-            Targets::Many(elements.into_iter().map(|json| target_in(&reference, json)).collect())
+            Targets::Many(elements.into_iter().map(|json| target_in(reference, json)).collect())
         }
-        None => Targets::One(target_in(&reference, json)),
+        None => Targets::One(target_in(reference, json)),
     }
 }
 
@@ -138,6 +138,6 @@ pub fn array_without(info: &wire::IndexInfo, lookup: &Lookup<'_, '_>, key: &str)
     let unwanted = Target::Key(key.into());
     let Found::Value(json) = *lookup.find_all(&[info.reference_path()]).first()? else { return None };
     let mut elements = path::array(json.as_bytes())?;
-    elements.retain(|&json| target_in(&reference, json) != unwanted);
+    elements.retain(|&json| target_in(reference, json) != unwanted);
     Some(format!("[{}]", elements.join(",")))
 }

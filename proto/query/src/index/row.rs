@@ -161,7 +161,7 @@ pub fn rows_in<'a>(
             .map(placed)
             .collect());
     }
-    if !covers_in(&index, document, lookup).ok_or(BadValue(0))? {
+    if !covers_in(index, document, lookup).ok_or(BadValue(0))? {
         return Ok(Vec::new());
     }
     if index.has_words() {

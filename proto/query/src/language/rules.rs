@@ -176,7 +176,7 @@ pub fn define_in(rules: &mut wire::Rules, format: u32, current: Option<&wire::Ru
 /// # Errors
 /// Also if a rule compares an indexed array with a value, which has the same result for every document.
 pub fn validate_rules_for(rules: &wire::Rules, map: &ClusterMap, collection: u32) -> Result<(), Invalid> {
-    validate_rules(&rules)?;
+    validate_rules(rules)?;
     rules.pairs().try_for_each(|(name, condition)| {
         let member = format!("rules.{name}");
         let misuse = arrays::misuse(map, collection, &parse(condition, &member)?);

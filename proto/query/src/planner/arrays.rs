@@ -24,7 +24,7 @@ pub(crate) fn misuse_among<'a>(
 ) -> Option<String> {
     let path = |field: usize| condition.fields.get(field).map(|field| field.path.as_str());
     let indexes = indexes.filter(|index| index.fields.iter().any(|field| field.array));
-    let complete: Vec<_> = indexes.filter(|index| is_complete_for(&index, Some(condition))).collect();
+    let complete: Vec<_> = indexes.filter(|index| is_complete_for(index, Some(condition))).collect();
     let arrays = complete.iter().flat_map(|index| &index.fields).filter(|field| field.array);
     let is_array = |field| arrays.clone().any(|array| Some(array.path.as_str()) == path(field));
     path(compared(&condition.root, &is_array)?).map(explain)

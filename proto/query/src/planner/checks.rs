@@ -35,7 +35,7 @@ pub(crate) fn is_open(check: &PathCheck) -> bool {
 
 /// Notes what a document has `found` at the path. `tested` has all paths of the filter.
 pub fn observe<'a>(check: &mut PathCheck, document: &Lookup<'a, '_>, found: Found<'a>, tested: &[&str]) {
-    debug_assert!(is_open(&check), "the check of {:?} has its verdict already", check.path);
+    debug_assert!(is_open(check), "the check of {:?} has its verdict already", check.path);
     if check.excludes_value && !check.has_null && found == Found::Nothing {
         check.has_null = is_null(document, &check.path);
     }

@@ -594,7 +594,7 @@ impl Refinement {
         let (is_match, tested) =
             (self.filter.as_ref().is_none_or(holds), self.tested_fields().min(found.len()));
         for check in
-            checks.iter_mut().filter(|check| is_open(&check) && (is_match || check.member == "filter"))
+            checks.iter_mut().filter(|check| is_open(check) && (is_match || check.member == "filter"))
         {
             let known =
                 all.iter().zip(&found).find(|(path, _)| **path == check.path).map(|(_, found)| *found);

@@ -73,7 +73,7 @@ pub(super) struct History<'a> {
 
 /// A restore cancels a split too, but leaves a reason.
 fn is_cancelled_by_operator(operation: &wire::Operation) -> bool {
-    operation.state() != OperationState::Failed && explanation_of(&operation).is_none()
+    operation.state() != OperationState::Failed && explanation_of(operation).is_none()
 }
 
 impl<'a> History<'a> {
@@ -111,7 +111,7 @@ impl<'a> History<'a> {
 
     fn failure(&self, shard: u32) -> Option<String> {
         let (last, _) = self.setbacks.get(&shard)?;
-        Some(format!("operation {} has failed: {}", last.id, explanation_of(&last)?))
+        Some(format!("operation {} has failed: {}", last.id, explanation_of(last)?))
     }
 }
 

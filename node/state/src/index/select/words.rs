@@ -62,7 +62,7 @@ impl Selector {
             return Ok(false);
         };
         let Borrowed { flags, body, .. } = Borrowed::decode(record)?;
-        Ok(rules_out(&words, key, Source { id, sort, flags, body }))
+        Ok(rules_out(words, key, Source { id, sort, flags, body }))
     }
 
     /// Whether a row's document has an earlier row under the prefix that is read as one range.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use borough_proto::cluster::reference::name_of;
 use borough_proto::limits::REFERENCES_MAX;
-use borough_proto::rest::http_api::ReferenceDefinition;
 use borough_proto::wire::reference::OnDelete;
 use borough_proto::wire::{self, CollectionInfo, IndexInfo};
 
@@ -134,7 +133,7 @@ pub fn cascades_of<'a, I: Iterator<Item = &'a IndexInfo>>(
 mod tests {
     use borough_proto::ClusterMap;
     use borough_proto::limits::INDEXES_MAX;
-    use borough_proto::rest::http_api::{IndexDefinition, IndexField};
+    use borough_proto::rest::http_api::{IndexDefinition, IndexField, ReferenceDefinition};
     use serde_json::json;
 
     use super::*;

@@ -48,7 +48,7 @@ pub(super) fn targets<'a>(reference: &wire::Reference, path: &str, lookup: &Look
     };
     let (mut places, mut all) = (Vec::new(), Vec::new());
     find(outline, Place::default(), &steps_of(path), lookup.work(), &mut places);
-    let target = |value| target_in(&reference, outline.json(value));
+    let target = |value| target_in(reference, outline.json(value));
     for place in places {
         match place {
             Some(Place { value, .. }) if outline.json(value).starts_with('[') => {
@@ -65,7 +65,7 @@ pub(super) fn targets<'a>(reference: &wire::Reference, path: &str, lookup: &Look
 pub fn document_without(info: &wire::IndexInfo, body: &[u8], key: &str) -> Option<Vec<u8>> {
     let reference = info.reference.as_ref().filter(|_| info.refers_through_array())?;
     let (outline, steps) = (Outline::new(body), steps_of(info.reference_path()));
-    let names_key = |value| target_in(&reference, outline.json(value)) == Target::Key(key.into());
+    let names_key = |value| target_in(reference, outline.json(value)) == Target::Key(key.into());
     let mut places = Vec::new();
     find(&outline, Place::default(), &steps, &Work::unlimited(), &mut places);
     let (mut out, mut copied) = (Vec::with_capacity(body.len()), 0);

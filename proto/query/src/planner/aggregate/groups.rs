@@ -277,7 +277,7 @@ impl<'a> Field<'a> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         let json = self.stored();
-        encode_sort_key(&self.key, self.document, self.found, out);
+        encode_sort_key(self.key, self.document, self.found, out);
         // In a sort, all arrays tie, as do all objects and all strings with an unpaired surrogate.
         if json.starts_with(['[', '{']) || (json.contains("\\u") && Value::from_json(json).is_none()) {
             encode_contents(json, DEPTH_MAX, out);

@@ -202,7 +202,7 @@ fn partial(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
             && (Fit::new(index, terms).is_some() || Fit::of_words(index, terms).is_some())
     })?;
     let (name, condition) = (&index.name, &index.condition);
-    Some(if bounds_stored_ids(&index) {
+    Some(if bounds_stored_ids(index) {
         format!(
             "index {name} compares ids as they are stored; create it again after `borough cluster upgrade`"
         )

@@ -127,7 +127,7 @@ fn every_plan_has_the_matches_of_a_scan() {
         let place = |document: &&wire::Document| {
             let mut rank = Vec::new();
             for key in scan.sort.iter().flat_map(|sort| &sort.keys) {
-                encode_sort_key(&key, (*document).into(), path::find(&document.body, &key.path), &mut rank);
+                encode_sort_key(key, (*document).into(), path::find(&document.body, &key.path), &mut rank);
             }
             rank
         };

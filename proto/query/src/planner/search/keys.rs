@@ -144,7 +144,7 @@ impl Scope<'_> {
     /// Whether the rows of `index` have all matches, in the right order, if ids compare like this.
     pub(super) fn agrees_on_ids(&self, index: &wire::IndexInfo, order: IdOrder) -> bool {
         if self.has_id_order() {
-            order != IdOrder::Numeric || !condition_bounds_id(&index)
+            order != IdOrder::Numeric || !condition_bounds_id(index)
         } else {
             !index.orders_ids
         }
@@ -154,7 +154,7 @@ impl Scope<'_> {
     /// where it is not used.
     fn has_id_order(&self) -> bool {
         let has_text = |index: &&wire::IndexInfo| {
-            let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && condition_bounds_id(&index);
+            let is_in_condition = || !Feature::IdOrder.is_in(index.defined_in) && condition_bounds_id(index);
             index.state() == IndexState::Ready && (index.has_ids_as_text() || is_in_condition())
         };
         // In a sorted collection, a stored id need not be the key.

@@ -28,7 +28,7 @@ pub(super) fn first(scope: &Scope<'_>) -> Option<Invalid> {
 pub(super) fn definitions<'s>(scope: &'s Scope<'_>, path: &'s str) -> impl Iterator<Item = &'s IndexField> {
     scope.usable.iter().filter_map(move |index| {
         let field = index.fields.iter().find(|field| field.path == path)?;
-        (index.state() == IndexState::Ready && is_complete_for(&index, scope.search.filter.as_ref()))
+        (index.state() == IndexState::Ready && is_complete_for(index, scope.search.filter.as_ref()))
             .then_some(field)
     })
 }

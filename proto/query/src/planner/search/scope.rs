@@ -78,7 +78,7 @@ impl<'a> Scope<'a> {
 
     /// Whether the condition of `index` holds for every match of `terms`.
     pub fn covers(&self, index: &IndexInfo, terms: &Terms<'_>) -> bool {
-        terms.is_within(index, &|path| self.case(path)) && !bounds_stored_ids(&index)
+        terms.is_within(index, &|path| self.case(path)) && !bounds_stored_ids(index)
     }
 
     /// How the search compares the strings of a field, whatever its plan.

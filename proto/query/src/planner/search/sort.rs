@@ -168,7 +168,7 @@ impl Sorter {
                 let place = if key.descending { !score() } else { score() };
                 self.rank.extend(place.to_be_bytes());
             } else {
-                encode_sort_key(&key, document, found, &mut self.rank);
+                encode_sort_key(key, document, found, &mut self.rank);
             }
         }
         if !self.best.admits(&self.rank) {
@@ -202,7 +202,7 @@ mod tests {
     fn encoded(key: &wire::SortKey, json: &str) -> Vec<u8> {
         let (body, mut out) = (format!(r#"{{"a":{json}}}"#), Vec::new());
         let document = Source { id: "", sort: None, flags: 0, body: body.as_bytes() };
-        encode_sort_key(&key, document, path::find(document.body, "a"), &mut out);
+        encode_sort_key(key, document, path::find(document.body, "a"), &mut out);
         out
     }
 

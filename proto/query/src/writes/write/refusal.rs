@@ -36,7 +36,7 @@ fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) 
             if let Some(hint) = reply.hint.as_deref()
                 && hint.code() == wire::hint::Code::UnreadableTime =>
         {
-            Some(Problem::new(ProblemType::BadRequest, explain_hint(&hint)?).at(hint.arguments.last()?))
+            Some(Problem::new(ProblemType::BadRequest, explain_hint(hint)?).at(hint.arguments.last()?))
         }
         OpStatus::Taken | OpStatus::BadValue => {
             Some(of_reference(reply, map).unwrap_or_else(|| of_index(reply, map)))
@@ -67,7 +67,7 @@ fn of_status(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) 
 pub fn refusal_of(reply: &wire::OpReply, map: &ClusterMap, added: &[wire::AddField]) -> Option<Problem> {
     let problem = of_status(reply, map, added)?;
     let advice = match reply.status() {
-        _ if !reply.misread.is_empty() => misread_advice(&reply),
+        _ if !reply.misread.is_empty() => misread_advice(reply),
         OpStatus::NotANumber | OpStatus::NotAnArray | OpStatus::NoSuchPlace => {
             problem.field.as_deref().and_then(path::guess)
         }
@@ -208,7 +208,7 @@ fn of_index(reply: &wire::OpReply, map: &ClusterMap) -> Problem {
         let advice = format!("to reach into an array, the index needs a path such as .{parent}[].{rest}");
         (!parent.is_empty()).then_some(advice)
     };
-    let doubt = doubt_of(&index).or_else(through_array).filter(|_| !taken && index.defined_in > 0);
+    let doubt = doubt_of(index).or_else(through_array).filter(|_| !taken && index.defined_in > 0);
     let doubt = doubt.map(|doubt| format!("; {doubt}")).unwrap_or_default();
     let mut problem = Problem::new(kind, format!("index {}: {rule}{doubt}", index.name));
     problem.index = Some(index.name.clone());

@@ -95,7 +95,7 @@ impl<'a> Named<'a> {
             OpStatus::Deleted => return Ok(204),
             OpStatus::Skipped => return Ok(404),
             OpStatus::NotFound => self.not_found(),
-            OpStatus::ConditionFailed if let Some(advice) = misread_advice(&reply) => {
+            OpStatus::ConditionFailed if let Some(advice) = misread_advice(reply) => {
                 Invalid::new("if", advice).into()
             }
             OpStatus::ConditionFailed => {
