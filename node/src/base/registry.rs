@@ -143,12 +143,6 @@ impl Registry {
         })
     }
 
-    /// The format that a version must support to open the directory.
-    pub(crate) fn format(&self) -> u32 {
-        let recorded = self.held.lock().values().filter_map(|held| held.needs_version_with_data_format).max();
-        recorded.unwrap_or(borough_proto::cluster::format::FIRST)
-    }
-
     pub fn standing(&self, replica: ReplicaId) -> Standing {
         match self.held.lock().get(&replica.get()) {
             None => Standing::New,
