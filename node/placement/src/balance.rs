@@ -270,8 +270,6 @@ struct Need<'a> {
     leave: Vec<NodeId>,
     /// Replicas that must stay on leaving nodes.
     stuck: Vec<NodeId>,
-    /// Replicas above the factor.
-    dropped: usize,
     /// The final number of replicas on open and closed nodes.
     wanted: usize,
     /// The most replicas that one zone may hold.
@@ -411,7 +409,6 @@ impl Map {
             keep: Vec::new(),
             leave,
             stuck: gone,
-            dropped: present.saturating_sub(self.factor),
             wanted,
             level: 0,
             pinned: Vec::new(),

@@ -29,7 +29,7 @@ fn moves_lower_bound(cluster: &Cluster) -> usize {
     let mut dropped = 0;
     let mut forced = 0;
     for (need, targets) in needs.iter().zip(map.targets(&needs)) {
-        dropped += need.dropped;
+        dropped += unique(need.group).len().saturating_sub(map.factor);
         let mut more = need.open_wanted();
         for at in &targets {
             if let Some(total) = totals.get_mut(map.zone_of(*at)) {
