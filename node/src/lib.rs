@@ -1,8 +1,7 @@
 //! The storage-and-cache node of Borough.
 //!
-//! Dependencies point one way: `lifecycle → {rpc, background} → {transactions, control} → node → {placement, shard} → raft →
-//! {wal, state → store}`; `.ci/house` checks the order. Only `raft` names openraft. `wal` and `store` are in the crate
-//! `borough-storage`, and `state` is the crate `borough-state`.
+//! `ARCHITECTURE.md` lists the modules in the order of their dependencies, which `.ci/house` checks. Only `raft` names
+//! openraft.
 
 mod background;
 pub mod base;

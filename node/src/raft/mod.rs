@@ -3,10 +3,7 @@
 //! - `group` is one running replica, and `groups` holds them all.
 //! - `types` has openraft's type parameters and their encodings.
 //! - `log_storage` and `state_machine` adapt the shared log and the engine. `invariants` asserts their order.
-//! - `peers`, `network` and `snapshot` carry messages, and `validate` refuses malformed ones. `notices` saves some.
-//! - `round_trips` measures the links, and `pipeline` overlaps appends on slow ones.
-//! - `contact` times elections, `check_quorum` detects an isolated leader, and `confirm` proves leadership
-//!   for reads. `lease` lets one such proof last for a while. `lag` tells whether a replica could take over.
+//! - `transport` and `snapshot` carry messages, and `leadership` times elections and confirms reads.
 
 pub mod barrier;
 mod content_hash;

@@ -1,8 +1,7 @@
 //! A node's write-ahead log ([`wal`]) and storage engines ([`store`]), with the lock and identity of the directory that
 //! holds them ([`identity`]). The node keeps its other files there itself.
 //!
-//! This crate knows nothing of Raft, documents or the network. Items that are hidden from its documentation are
-//! for the node's other crates, and may change in any release.
+//! This crate knows nothing of Raft, documents or the network.
 
 pub mod config;
 pub mod disk;
