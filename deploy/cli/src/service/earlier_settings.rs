@@ -4,7 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use borough_node_storage::identity::DataDir;
+use borough_node_storage::identity::{DataDir, ENGINE_DIR};
+use borough_node_storage::migrate;
 use borough_proto::cluster::token::now_ms;
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +34,10 @@ struct Given {
 pub(super) fn compare(settings: &NodeSettings) {
     // The lock keeps a mistaken second process from changing the record. The node reports why it cannot be taken.
     let Ok(dir) = DataDir::open(&settings.node.data_dir) else { return };
+    // A node without room to migrate its data refuses to start, and must leave its directory as it is.
+    if migrate::check_room(&dir.path().join(ENGINE_DIR)).is_err() {
+        return;
+    }
     let stored = dir.read(FILE).ok().flatten();
     let earlier: Record = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
     let record = updated(&earlier, &settings.given, now_ms());
