@@ -45,7 +45,10 @@ async fn an_old_format_serves_only_the_status_and_the_previous_one_no_new_featur
             assert_eq!(reply.status, status, "{path}: {reply:?}");
             if status == 503 {
                 assert_eq!(reply.header("retry-after"), "1", "{path}");
-                assert!(reply.body.contains("has data format 6"), "{path}: {reply:?}");
+                assert!(
+                    reply.json()["detail"].to_string().contains("has data format 6"),
+                    "{path}: {reply:?}"
+                );
             }
         }
         for path in ["cluster", "cluster?source=router", "diagnostics", "whoami"] {
@@ -54,7 +57,10 @@ async fn an_old_format_serves_only_the_status_and_the_previous_one_no_new_featur
     }
     let index = r#"{"fields":[{"field":"name","ignoreCase":true}],"folding":"unicode"}"#;
     let refused = world.put("/admin/v1/collections/users/indexes/byName", index).await;
-    assert!(refused.status == 409 && refused.body.contains("borough cluster upgrade"), "{refused:?}");
+    assert!(
+        refused.status == 409 && refused.json()["detail"].to_string().contains("borough cluster upgrade"),
+        "{refused:?}"
+    );
 }
 
 #[tokio::test]
