@@ -182,6 +182,10 @@ pub fn membership_from_wire(wire: &wire::Membership) -> Result<Membership, Decod
     if configs.is_empty() && members.is_empty() {
         return Ok(Membership::default());
     }
+    // Raft would accept it, and the group could never have a quorum again.
+    if configs.iter().any(BTreeSet::is_empty) {
+        return Err(DecodeError { what: "membership", detail: "a set of voters is empty".to_owned() });
+    }
     Membership::new(configs, members)
         .map_err(|error| DecodeError { what: "membership", detail: error.to_string() })
 }
@@ -229,6 +233,17 @@ mod tests {
         }
         let bytes = proposal_message(&proposal(&command));
         assert_eq!(wire::CatalogReply::decode(bytes).unwrap(), command);
+    }
+
+    #[test]
+    fn a_membership_with_an_empty_set_of_voters_is_refused() {
+        let mut wire = wire::Membership {
+            configs: vec![wire::VoterSet { replicas: vec![1] }],
+            members: vec![wire::Member { replica: 1, node: 1 }],
+        };
+        membership_from_wire(&wire).unwrap();
+        wire.configs.push(wire::VoterSet::default());
+        assert_eq!(membership_from_wire(&wire).unwrap_err().detail, "a set of voters is empty");
     }
 
     proptest! {
