@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use borough_net::exchange::channel::USER_AGENT;
 use borough_net::exchange::fence::{Headers, is_from_node};
 use borough_proto::cluster::format;
 use borough_proto::{ClusterMap, NodeId, wire};
@@ -103,6 +104,9 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::WatchRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        // A node of release 0.1 neither signs its requests nor has this user agent.
+        let agent = request.metadata().get("user-agent");
+        let is_after_0_1 = agent.is_some_and(|agent| agent.as_bytes().starts_with(USER_AGENT.as_bytes()));
         let (is_node, request) = (is_from_node(request.metadata()), request.into_inner());
         let held = self.0.map.get();
         if !request.cluster_id.is_empty() && held.epoch() > 0 && request.cluster_id != held.cluster_id() {
@@ -110,8 +114,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         }
         // The commands of release 0.7 fetch a map without naming a format, just as routers before 0.4 do at their start.
         let is_fetch = request.format == 0 && request.cluster_id.is_empty();
-        if request.format < format::OLDEST && !is_fetch {
-            return Err(Status::failed_precondition(admission::TOO_OLD));
+        // An old router that was left running would go on serving from its map, and never hear of a revoked token.
+        let is_outdated = !request.cluster_id.is_empty() && request.epoch < held.epoch();
+        // Never a node, which would delete the replicas that such a map lacks.
+        let gets_one_map = (is_fetch || is_outdated) && is_after_0_1 && !is_node;
+        let (is_old, too_old) =
+            (request.format < format::OLDEST, || Status::failed_precondition(admission::TOO_OLD));
+        if is_old && !gets_one_map {
+            return Err(too_old());
         }
         let known_epoch = if request.cluster_id.is_empty() { 0 } else { request.epoch };
         let takes_changes = !is_node && known_epoch == held.epoch();
@@ -128,8 +138,9 @@ impl wire::cluster_server::Cluster for ClusterService {
             let update = watching.next().await?;
             Some((Ok::<_, Status>(update), watching))
         });
-        let mut response = Response::new(if is_fetch {
-            updates.take(1).map_ok(without_replicas).boxed()
+        let mut response = Response::new(if is_old {
+            let refusal = futures::stream::iter(is_outdated.then(too_old).map(Err));
+            updates.take(1).map_ok(without_replicas).chain(refusal).boxed()
         } else {
             updates.boxed()
         });
@@ -396,16 +407,43 @@ mod tests {
         let map = wire::ClusterMap { shards, ..map(5).wire().clone() };
         assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
         let service = ClusterService(Arc::clone(&alone.node));
-        let watch = async |cluster_id: &str, format: u32| {
-            let request = wire::WatchRequest { epoch: 0, cluster_id: cluster_id.to_owned(), format };
-            service.watch(Request::new(request)).await.map(Response::into_inner)
+        let watch = async |headers: Headers, agent: &str, (cluster_id, epoch, format): (&str, u64, u32)| {
+            let mut request =
+                headers.request(wire::WatchRequest { epoch, cluster_id: cluster_id.to_owned(), format });
+            request.metadata_mut().insert("user-agent", agent.parse().unwrap());
+            match service.watch(request).await {
+                Ok(updates) => updates.into_inner().collect::<Vec<_>>().await,
+                Err(status) => vec![Err(status)],
+            }
         };
-        for (cluster_id, format) in [("", format::V6), ("c", format::V6), ("c", 0)] {
-            assert_eq!(watch(cluster_id, format).await.err().unwrap().message(), admission::TOO_OLD);
+        let is_refusal = |sent: &Result<wire::MapUpdate, Status>| {
+            sent.as_ref().is_err_and(|status| status.message() == admission::TOO_OLD)
+        };
+        let is_useless_map = |sent: &Result<wire::MapUpdate, Status>| {
+            let map = sent.as_ref().unwrap().full.as_ref().unwrap();
+            map.epoch == 5 && map.shards.len() == 1 && map.shards[0].replicas.is_empty()
+        };
+        let signed = Headers::default().sent_by(NodeId(2), &alone.node.membership.lineage);
+        for (caller, headers, agent, request) in [
+            ("a router that starts", Headers::default(), USER_AGENT, ("", 0, format::V6)),
+            ("a router that has the epoch", Headers::default(), USER_AGENT, ("c", 5, format::V6)),
+            ("a node", signed, USER_AGENT, ("c", 4, format::V6)),
+            ("a node of release 0.1", Headers::default(), "tonic", ("c", 4, 0)),
+            ("one that has no map", Headers::default(), "tonic", ("", 0, 0)),
+        ] {
+            let sent = watch(headers, agent, request).await;
+            assert!(matches!(&sent[..], [only] if is_refusal(only)), "{caller}: {sent:?}");
         }
-        let fetched: Vec<_> = watch("", 0).await.unwrap().try_collect().await.unwrap();
-        let [wire::MapUpdate { full: Some(map), .. }] = &fetched[..] else { panic!("{fetched:?}") };
-        assert!(map.shards.len() == 1 && map.shards[0].replicas.is_empty(), "{map:?}");
+        let fetched = watch(Headers::default(), USER_AGENT, ("", 0, 0)).await;
+        assert!(matches!(&fetched[..], [only] if is_useless_map(only)), "{fetched:?}");
+        // A router that was left running must give up the map that it has.
+        for known in [0, format::V6] {
+            let sent = watch(Headers::default(), USER_AGENT, ("c", 4, known)).await;
+            assert!(
+                matches!(&sent[..], [first, last] if is_useless_map(first) && is_refusal(last)),
+                "{sent:?}"
+            );
+        }
         alone.end().await;
     }
 }

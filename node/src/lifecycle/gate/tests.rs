@@ -86,6 +86,11 @@ fn data_is_served_once_every_member_has_registered_with_a_recent_release() {
         let refused = cluster.put_collection(wire::PutCollectionRequest::default()).await.unwrap_err();
         assert!(refused.message().contains("serves no data"), "{refused}");
         until("it has a status", async || cluster.status(wire::StatusRequest::default()).await.is_ok()).await;
+        let mut fetched = cluster.watch(wire::WatchRequest::default()).await.unwrap().into_inner();
+        assert!(
+            fetched.message().await.unwrap().unwrap().full.is_some(),
+            "the commands of release 0.7 get a map"
+        );
 
         let old =
             wire::JoinRequest { runs: node.membership.lineage.to_string(), ..second_node(second, RELEASE_6) };
