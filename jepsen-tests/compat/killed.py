@@ -20,14 +20,13 @@ from serve import reserved
 from stored_data import MIGRATED_FORMAT, upgrade
 
 WAYS = ("plain", "interrupted", "lost node")
+# Three shards and the meta group.
+GROUPS = 4
 COLLECTIONS = ("users", "ballast")
 # This document has another's email address, which keeps the unique index from becoming ready.
 DUPLICATE = "users/duplicate"
 # With node 3 far behind, node 2 is then the only one that has every write.
 LOST_NODE = 1
-# Crash points, in the order in which a node reaches them.
-COPY_POINTS = ("migrate-copied", "migrate-renamed", "migrate-finished")
-RISE_POINTS = ("format-rising", "format-risen")
 # As in jepsen-tests/preload/src/layout.rs.
 CONTROL_BYTES = 4096
 FREE_BYTES_WORD = 9
@@ -127,9 +126,11 @@ def start_with_kills(nodes: Nodes, recorded: Any) -> None:
 
     crash("format-marked", *NODES)
     expect({nodes.stored_format(node) for node in NODES} == {MIGRATED_FORMAT}, "older releases could open the data")
-    for point in COPY_POINTS:
-        crash(point, *recorded["sharedDatabases"])
-    points = RISE_POINTS if max(recorded["formats"]) < MIGRATED_FORMAT else ()
+    copying = [node for node in recorded["sharedDatabases"] if nodes.trees(node) < GROUPS]
+    crash("migrate-copied", *copying)
+    crash("migrate-renamed", *copying)
+    crash("migrate-finished", *recorded["sharedDatabases"])
+    points = ("format-rising", "format-risen") if max(recorded["formats"]) < MIGRATED_FORMAT else ()
     triggers = {point: [arm(node, point) for node in NODES] for point in points}
     nodes.start(*NODES, ROUTER)
     until("the format to rise", lambda: supervise(triggers))

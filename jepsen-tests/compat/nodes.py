@@ -130,6 +130,10 @@ class Nodes:
         """Whether the node has fjall's one database for all replicas, as below data format 4."""
         return (self.data(node) / "engine/db/keyspaces").exists()
 
+    def trees(self, node: int) -> int:
+        """The number of replicas that have fjall files of their own."""
+        return len(list(self.data(node).glob("engine/r*.tree")))
+
     def metric(self, name: str) -> float:
         """The sum over all labels and running nodes."""
         pages = [call(f"{self.admin(node)}/metrics").text for node in NODES if node in self.processes]

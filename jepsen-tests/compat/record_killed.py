@@ -24,7 +24,7 @@ from typing import Any
 
 import killed
 from cluster import call
-from killed import DUPLICATE, Documents
+from killed import DUPLICATE, GROUPS, Documents
 from nodes import NODES, ROUTER, Failure, Nodes, expect, get, until
 from serve import reserved
 from stored_data import CHECK
@@ -161,9 +161,10 @@ class Recorder:
             self.progress(split, ":pause")
         if raises_format:
             nodes.run("cluster upgrade")
-            until("a replica's own tree", lambda: expect(any(nodes.data(LAGGARD).glob("engine/*.tree")), "none"))
+            until("a replica's own tree", lambda: expect(nodes.trees(LAGGARD), "none"))
         behind = self.applied(LAGGARD)
         nodes.kill(LAGGARD)
+        expect(not raises_format or nodes.trees(LAGGARD) < GROUPS, "the laggard has moved all its replicas")
         self.wait_for_writes(WRITES_WITHOUT_LAGGARD)
         self.outgrow_a_log()
         if nodes.stored_format(1) >= 3:
@@ -187,14 +188,16 @@ def record(nodes: Nodes, options: argparse.Namespace) -> Any:
     settings = (*SETTINGS, f"engine={options.engine}")
     recorder = Recorder(nodes, has_transactions=options.release != "0.1")
     nodes.start(*NODES, settings=settings)
-    until("a new cluster", lambda: nodes.run(f"cluster init --node {nodes.address(1)} --shards 3 --if-absent"))
+    until(
+        "a new cluster", lambda: nodes.run(f"cluster init --node {nodes.address(1)} --shards {GROUPS - 1} --if-absent")
+    )
     nodes.start(ROUTER)
     nodes.wait_until_ready()
 
     def check_whole() -> None:
         for node in NODES:
             replicas = get(f"{nodes.admin(node)}/debug/replicas")["replicas"]
-            expect([replica["role"] for replica in replicas] == ["voter"] * 4, replicas)
+            expect([replica["role"] for replica in replicas] == ["voter"] * GROUPS, replicas)
         operations = nodes.send("GET", "/admin/v1/cluster")["operations"]
         expect(all(operation["state"] == "done" for operation in operations), operations)
 
