@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(parsed.request, request(&storage, &at(8, "10m ago")));
         assert_ne!(parsed.request, request(&storage, &at(7, "20m ago")));
         let command = restore.command();
-        assert!(command.ends_with(r"--key-file '/ada'\''s key' --cut 3 --collection a-b`"), "{command}");
+        assert!(command.ends_with(r#"--key-file "/ada's key" --cut 3 --collection a-b`"#), "{command}");
 
         let long = RestoreOptions { storage_flags: vec!["x".repeat(NAME_BYTES_MAX)], ..at(7, "now") };
         let restore = wire::Restore { name: name(&storage, &long, &plan, 9), ..Default::default() };
