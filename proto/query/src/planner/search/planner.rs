@@ -126,7 +126,9 @@ impl<'a> Planner<'a> {
             && !self.terms.bounds_sort_by_number()
         {
             // An index on `sort` comes first, because programs create one for the order of the stored field.
-            best = best.filter(|fit| is_ready(fit) && self.continued.is_none_or(|id| id == fit.index.id));
+            // A token that release 0.7 gave to a single range names no index.
+            let continued = self.continued.filter(|&id| self.scope.map.index(id).is_some());
+            best = best.filter(|fit| is_ready(fit) && continued.is_none_or(|id| id == fit.index.id));
             if best.is_none() && !self.scope.sort_key("sort").ignore_case {
                 best = self.scope.in_key_order(self.continued, order.reverse);
             }

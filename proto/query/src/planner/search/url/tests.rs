@@ -125,6 +125,19 @@ fn a_range_continues_from_the_token_of_release_0_7() {
 }
 
 #[test]
+fn such_a_token_also_continues_an_index_on_the_sort_key() {
+    let index = json!({"fields": [{"field": "state"}, {"field": "sort"}], "scope": "partition"});
+    let map = map(Some(serde_json::from_value(index).unwrap()));
+    let at = |rest: &[u8]| [&row::partition_prefix("acme")[..], rest].concat();
+    let seed = xxh3_64_with_seed(&at(b"\x05b\x01"), xxh3_64_with_seed(&at(b"\x05b\0"), 3 << 1));
+    let mut token = at(b"\x05b\0rank");
+    token.extend(xxh3_64_with_seed(&token, seed).to_be_bytes());
+    let query = format!("state=a&orderBy=sort&pageToken={}", URL_SAFE_NO_PAD.encode(token));
+    let next = plan(&map, Some("acme"), &query).unwrap();
+    assert_eq!((next.scan.index, next.after.as_deref()), (3, Some(&b"rank"[..])));
+}
+
+#[test]
 fn a_new_index_does_not_disturb_paging() {
     let query = r#"filter=tenant="acme" AND color="red""#;
     let token = as_query(&map(None), query).token(b"rank");
