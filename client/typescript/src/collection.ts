@@ -8,6 +8,7 @@ import { invalid, isBoroughError, isConflict, notFound } from "./error.js";
 import type { AnyReferences, Expand, Expanded } from "./expand.js";
 import { filterText, type Filter } from "./filter.js";
 import { isObject, parseJson, randomKey, stringifyJson } from "./json.js";
+import { URL_FILTER_BYTES_MAX } from "./limits.js";
 import { deleteMany, updateMany, type ManyOptions } from "./many.js";
 import { changesBody, checkDocument, guarded, Op, Ops, tailsOf } from "./op.js";
 import { CALL, checkOptions, isGiven, KEYED, RANGE, READ } from "./options.js";
@@ -275,15 +276,17 @@ export class Collection<T, R = AnyReferences> {
     const filter = filterText(where);
     checkOptions("count", options, [...READ, ...RANGE, "partition"]);
     const { partition, start, end } = options;
-    if (partition !== undefined) {
+    if (partition === undefined && isGiven(start ?? end)) throw invalid("`start` and `end` need a `partition`");
+    const parameters = queryString({ filter });
+    if (partition !== undefined || parameters.length > URL_FILTER_BYTES_MAX) {
       const select = { n: { count: true } } as const;
-      const [group] = await this.aggregate({ where, ...readOptions(options), partition, start, end, select });
+      const scope = partition === undefined ? {} : { partition, start, end };
+      const [group] = await this.aggregate({ where, ...readOptions(options), ...scope, select });
       return group?.values.n ?? 0;
     }
-    if (isGiven(start ?? end)) throw invalid("`start` and `end` need a `partition`");
     return send(readCall(this.#core, `count ${this.name}`, options), {
       method: "GET",
-      path: `/v1/${this.name}:count${queryString({ filter })}`,
+      path: `/v1/${this.name}:count${parameters}`,
       headers: readHeaders(options),
       decode({ body }) {
         expect(isObject(body) && typeof body.count === "number");

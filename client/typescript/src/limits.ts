@@ -20,6 +20,7 @@ export const BATCH_ITEMS_MAX = 100;
 export const BATCH_BYTES_MAX = (8 << 20) - 1024;
 export const PARALLEL_READS = 4;
 export const PATH_BYTES_MAX = 128;
+export const URL_FILTER_BYTES_MAX = 4096;
 /** Leaves most of a condition's 64 comparisons to the caller. */
 export const TAILS_MAX = 16;
 export const PAGE_SIZE_MAX = 1000;

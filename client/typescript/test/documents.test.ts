@@ -155,6 +155,8 @@ test("queries filter, order, project, count and page", async () => {
   assert.equal((await prices(or({}, { price: 1 }))).length, 250);
   assert.equal(await products.count({ tags: has("t3") }), 25);
   assert.equal(await products.count({ shop: "a", price: ne(0) }), 124);
+  const tooLongForUrl = noneOf(range(999).map((n) => 2 * n + 2));
+  assert.equal(await products.count({ shop: "a", price: tooLongForUrl }), 1);
   const cheap = or({ price: 1 }, { price: lt(4), shop: "a" });
   assert.equal(await products.count(and({ shop: oneOf(["a", "b"]) }, cheap)), 3);
   assert.equal(await products.count(and({ shop: oneOf(["a"]) }, { price: lt(10) })), 5);
