@@ -2,6 +2,7 @@
 
 pub mod error;
 pub mod etags;
+pub mod hook;
 pub mod http_api;
 pub mod invalid;
 #[cfg(feature = "openapi")]

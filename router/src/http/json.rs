@@ -17,7 +17,6 @@ pub use bounds::filter_bytes;
 use bounds::{Meter, Shortage};
 
 mod bounds;
-mod hook;
 mod missing;
 
 /// Reads an envelope, and tells `reserve` how much memory that takes as it grows. The inner error is a 400 with the place

@@ -10,10 +10,9 @@ use std::marker::PhantomData;
 use borough_net::load::memory::{Limit, SMALL_BYTES_MAX};
 use borough_proto::cluster::token::ALL_RIGHTS;
 use borough_proto::limits;
+use borough_proto::rest::hook::{Hook, Hooked};
 use serde::de::{Deserialize, DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
-
-use super::hook::{Hook, Hooked};
 
 /// The most elements of a list or map that [`Shape::of_field`] does not know.
 const UNKNOWN_ELEMENTS_MAX: usize = 1000;
@@ -243,13 +242,17 @@ enum Key {
     },
 }
 
-impl Hook for &Cell<Key> {
+/// The hook for a member's name.
+#[derive(Clone, Copy)]
+struct Name<'a>(&'a Cell<Key>);
+
+impl Hook for Name<'_> {
     fn expect_field(self) {
-        self.set(Key::Field(Shape::Unknown));
+        self.0.set(Key::Field(Shape::Unknown));
     }
 
     fn see_text(self, name: &str) {
-        self.set(match self.get() {
+        self.0.set(match self.0.get() {
             Key::Field(_) => Key::Field(Shape::of_field(name)),
             Key::Unread | Key::Entry { .. } => Key::Entry { hash: xxh3_64(name.as_bytes()) },
         });
@@ -276,7 +279,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Members<'_, A> {
             return Ok(None);
         }
         self.key.set(Key::Unread);
-        let key = self.members.next_key_seed(Hooked(seed, &self.key))?;
+        let key = self.members.next_key_seed(Hooked(seed, Name(&self.key)))?;
         match self.key.get() {
             Key::Field(_) => return Ok(key),
             Key::Unread if key.is_none() => return Ok(key),

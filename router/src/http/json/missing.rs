@@ -4,9 +4,8 @@
 use std::cell::Cell;
 use std::fmt;
 
-use serde::de::{DeserializeSeed, Error, MapAccess, SeqAccess, Visitor};
-
-use super::hook::{Hook, Hooked};
+use borough_proto::rest::hook::{Hook, Hooked};
+use serde::de::{DeserializeSeed, Error, MapAccess, Visitor};
 
 /// The field for whose lack `seed` cannot read `json`, if that is its first mistake.
 pub fn missing_field<'de>(seed: impl DeserializeSeed<'de>, json: &'de [u8]) -> Option<&'static str> {
@@ -36,14 +35,6 @@ impl Error for Mistake {
 struct Watch<'a>(&'a Cell<Option<&'static str>>);
 
 impl Hook for Watch<'_> {
-    fn visit_seq<'de, V: Visitor<'de>, A: SeqAccess<'de>>(
-        self,
-        visitor: V,
-        items: A,
-    ) -> Result<V::Value, A::Error> {
-        visitor.visit_seq(Watched(items, self))
-    }
-
     fn visit_map<'de, V: Visitor<'de>, A: MapAccess<'de>>(
         self,
         visitor: V,
@@ -56,7 +47,7 @@ impl Hook for Watch<'_> {
     }
 }
 
-/// The elements of a list or an object.
+/// The members of an object.
 struct Watched<'a, T>(T, Watch<'a>);
 
 impl<'de, T: MapAccess<'de>> MapAccess<'de> for Watched<'_, T> {
@@ -68,13 +59,5 @@ impl<'de, T: MapAccess<'de>> MapAccess<'de> for Watched<'_, T> {
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Mistake> {
         self.0.next_value_seed(Hooked(seed, self.1)).map_err(|_| Mistake(None))
-    }
-}
-
-impl<'de, T: SeqAccess<'de>> SeqAccess<'de> for Watched<'_, T> {
-    type Error = T::Error;
-
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, T::Error> {
-        self.0.next_element_seed(Hooked(seed, self.1))
     }
 }

@@ -1,7 +1,7 @@
 //! Lets code observe the deserialization of any type, at every depth, without changing that type.
 //!
-//! [`Hooked`] wraps a serde deserializer, visitor or seed, and calls a [`Hook`] for each list, map and string. `bounds`
-//! uses it to limit a body, and `missing` to find a missing field.
+//! [`Hooked`] wraps a serde deserializer, visitor or seed, and calls a [`Hook`] for each list, map, string and float.
+//! The router uses it to limit a body and to find a missing field, and the client to round floats correctly.
 
 use std::fmt;
 
@@ -9,14 +9,14 @@ use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
 
-/// The callbacks for one value. To observe the values inside a list or map too, wrap the seeds of its elements.
-pub(super) trait Hook: Copy {
+/// The callbacks for one value. By default, the values inside a list or map get the same hook.
+pub trait Hook: Copy {
     fn visit_seq<'de, V: Visitor<'de>, A: SeqAccess<'de>>(
         self,
         visitor: V,
         items: A,
     ) -> Result<V::Value, A::Error> {
-        visitor.visit_seq(items)
+        visitor.visit_seq(Hooked(items, self))
     }
 
     fn visit_map<'de, V: Visitor<'de>, A: MapAccess<'de>>(
@@ -24,17 +24,22 @@ pub(super) trait Hook: Copy {
         visitor: V,
         members: A,
     ) -> Result<V::Value, A::Error> {
-        visitor.visit_map(members)
+        visitor.visit_map(Hooked(members, self))
     }
 
     /// The name of a struct's field is about to be read.
     fn expect_field(self) {}
 
     fn see_text(self, _: &str) {}
+
+    /// The float to hand on.
+    fn correct_float(self, value: f64) -> f64 {
+        value
+    }
 }
 
 /// Acts like the part of serde that it wraps, and wraps whatever that hands on.
-pub(super) struct Hooked<T, H>(pub T, pub H);
+pub struct Hooked<T, H>(pub T, pub H);
 
 macro_rules! with_hooked_visitor {
     ($($method:ident($($name:ident: $kind:ty),*))*) => {$(
@@ -83,9 +88,18 @@ impl<'de, T: Visitor<'de>, H: Hook> Visitor<'de> for Hooked<T, H> {
     }
 
     unchanged! {
-        visit_none() visit_unit() visit_bool(value: bool) visit_f64(value: f64)
+        visit_none() visit_unit() visit_bool(value: bool)
         visit_i64(value: i64) visit_i128(value: i128) visit_u64(value: u64) visit_u128(value: u128)
-        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8])
+        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8]) visit_byte_buf(value: Vec<u8>)
+    }
+
+    fn visit_f64<E: Error>(self, value: f64) -> Result<Self::Value, E> {
+        self.0.visit_f64(self.1.correct_float(value))
+    }
+
+    fn visit_string<E: Error>(self, text: String) -> Result<Self::Value, E> {
+        self.1.see_text(&text);
+        self.0.visit_string(text)
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Self::Value, E> {
@@ -124,6 +138,26 @@ impl<'de, T: DeserializeSeed<'de>, H: Hook> DeserializeSeed<'de> for Hooked<T, H
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
         self.0.deserialize(Hooked(deserializer, self.1))
+    }
+}
+
+impl<'de, T: SeqAccess<'de>, H: Hook> SeqAccess<'de> for Hooked<T, H> {
+    type Error = T::Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, T::Error> {
+        self.0.next_element_seed(Hooked(seed, self.1))
+    }
+}
+
+impl<'de, T: MapAccess<'de>, H: Hook> MapAccess<'de> for Hooked<T, H> {
+    type Error = T::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, T::Error> {
+        self.0.next_key_seed(Hooked(seed, self.1))
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, T::Error> {
+        self.0.next_value_seed(Hooked(seed, self.1))
     }
 }
 
