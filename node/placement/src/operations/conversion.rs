@@ -8,10 +8,11 @@ use borough_proto::NodeId;
 use borough_proto::cluster::shard_count::stored_bytes;
 use borough_proto::health::conditions::text;
 use borough_proto::health::diagnostics::NodeDiagnostics;
-use borough_proto::rest::http_api::{MoveStatus, OperationStatus};
+use borough_proto::rest::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState, StorageEngine};
 
+use super::node_progress::{NodeProgress, NodeStep, add_up};
 use crate::catalog::engines::{running_conversion, unconverted_nodes};
 use crate::catalog::operations::is_open;
 use crate::observe::Observed;
@@ -168,86 +169,32 @@ fn choose_node(mut candidates: Vec<&wire::NodeInfo>, observed: &Observed) -> Opt
     staying.or(candidates.first()).map(|info| info.id)
 }
 
-/// Where one node stands in a conversion.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum NodeStep {
-    /// The node waits for the assignment.
-    Planned,
-    /// The node has the assignment.
-    Copying,
-    /// The catalog has recorded that the node is converted.
-    Done,
-    /// The operation ended before the node was done.
-    Cancelled,
-}
-
-impl NodeStep {
-    /// The name in [`MoveStatus::step`].
-    fn name(self) -> &'static str {
-        match self {
-            Self::Planned => "planned",
-            Self::Copying => "copying",
-            Self::Done => "done",
-            Self::Cancelled => "cancelled",
-        }
-    }
-}
-
-struct NodeProgress {
+fn progress_of(
     node: u64,
-    step: NodeStep,
-    bytes_done: u64,
-    bytes_total: u64,
-    /// Why the node cannot make progress.
-    waits: Option<String>,
-}
-
-impl NodeProgress {
-    fn new(
-        node: u64,
-        operation: &wire::Operation,
-        conversion: &wire::Conversion,
-        observed: &Observed,
-    ) -> Self {
-        let step = if conversion.converted.contains(&node) {
-            NodeStep::Done
-        } else if !is_open(operation) {
-            NodeStep::Cancelled
-        } else if node == conversion.node {
-            NodeStep::Copying
-        } else {
-            NodeStep::Planned
-        };
-        let report = conversion_report(observed, operation.id, node);
-        let waits = match step {
-            NodeStep::Done | NodeStep::Cancelled => None,
-            NodeStep::Planned | NodeStep::Copying if observed.is_up(NodeId(node)) => {
-                let waiting = report.filter(|report| !report.waits.is_empty());
-                waiting.map(|report| format!("node {node}: {}", report.waits))
-            }
-            NodeStep::Planned | NodeStep::Copying => Some(format!("node {node} is silent")),
-        };
-        let bytes = node_bytes(observed, node, conversion.engine());
-        let copied_bytes = report.map_or(0, |report| report.copied_bytes);
-        let bytes_done = bytes.converted.saturating_add(copied_bytes).min(bytes.total);
-        Self { node, step, bytes_done, bytes_total: bytes.total, waits }
-    }
-
-    fn into_move(self) -> MoveStatus {
-        MoveStatus {
-            shard: None,
-            from: Some(self.node),
-            to: Some(self.node),
-            bytes: self.bytes_total,
-            step: self.step.name().to_owned(),
-            waits: self.waits,
-        }
-    }
+    operation: &wire::Operation,
+    conversion: &wire::Conversion,
+    observed: &Observed,
+) -> NodeProgress {
+    let step = if conversion.converted.contains(&node) {
+        NodeStep::Done
+    } else if !is_open(operation) {
+        NodeStep::Cancelled
+    } else if node == conversion.node {
+        NodeStep::Working
+    } else {
+        NodeStep::Planned
+    };
+    let report = conversion_report(observed, operation.id, node);
+    let waits = step.waits(observed, node, report.map(|report| &report.waits));
+    let bytes = node_bytes(observed, node, conversion.engine());
+    let copied_bytes = report.map_or(0, |report| report.copied_bytes);
+    let bytes_done = bytes.converted.saturating_add(copied_bytes).min(bytes.total);
+    NodeProgress { node, step, bytes: bytes.total, bytes_done, waits }
 }
 
 /// Why the conversion as a whole cannot make progress.
 fn wait_reason(nodes: &[NodeProgress]) -> Option<String> {
-    if let Some(assigned) = nodes.iter().find(|node| node.step == NodeStep::Copying) {
+    if let Some(assigned) = nodes.iter().find(|node| node.step == NodeStep::Working) {
         return assigned.waits.clone();
     }
     // While no node has the assignment, the conversion waits only if all remaining nodes do.
@@ -271,24 +218,12 @@ pub(crate) fn describe(
     if operation.state() != OperationState::Done {
         ids.extend(unconverted_nodes(map, conversion).map(|info| info.id));
     }
-    let nodes: Vec<_> =
-        ids.into_iter().map(|id| NodeProgress::new(id, operation, conversion, observed)).collect();
+    let nodes: Vec<_> = ids.into_iter().map(|id| progress_of(id, operation, conversion, observed)).collect();
     status.moves_done = conversion.converted.len() as u64;
-    status.moves_total = nodes.len() as u64;
-    if is_open(operation) {
-        status.bytes_done = nodes.iter().map(|node| node.bytes_done).sum();
-        status.bytes_total = nodes.iter().map(|node| node.bytes_total).sum();
-    } else {
-        status.bytes_done = operation.bytes;
-        status.bytes_total = operation.bytes;
-    }
     if status.waits.is_none() {
         status.waits = wait_reason(&nodes);
     }
-    // The list is present only if the caller has asked for the moves.
-    if let Some(moves) = &mut status.moves {
-        *moves = nodes.into_iter().map(NodeProgress::into_move).collect();
-    }
+    add_up(nodes, operation, status);
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub mod builds;
 pub mod conversion;
+mod node_progress;
 pub mod purge;
 pub mod reshard;
 pub mod revival;

@@ -8,11 +8,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use borough_proto::rest::http_api::{MoveStatus, OperationStatus};
+use borough_proto::rest::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, NodeState, OperationState};
 use borough_proto::{NodeId, ShardId};
 
+use super::node_progress::{NodeProgress, NodeStep, add_up};
 use crate::catalog::operations::is_open;
 use crate::catalog::purges::current;
 use crate::observe::Observed;
@@ -132,64 +133,6 @@ fn advance(
     changes
 }
 
-/// How far a node has got in a purge.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum NodeStep {
-    /// The node has no task yet, because some shard is not settled.
-    Planned,
-    /// The node has a task.
-    Cleaning,
-    /// The catalog has recorded that the node has finished its task.
-    Done,
-    /// The purge ended before the node had finished.
-    Cancelled,
-}
-
-impl NodeStep {
-    /// The API shows each node as a move, so it uses the names of a move's steps.
-    fn as_move_step(self) -> &'static str {
-        match self {
-            Self::Planned => "planned",
-            Self::Cleaning => "copying",
-            Self::Done => "done",
-            Self::Cancelled => "cancelled",
-        }
-    }
-}
-
-/// What operators see of one node in a purge.
-struct NodeProgress {
-    node: u64,
-    step: NodeStep,
-    bytes: u64,
-    bytes_done: u64,
-    waits: Option<String>,
-}
-
-impl NodeProgress {
-    fn new(observed: &Observed, operation: u64, node: u64, step: NodeStep) -> Self {
-        let report = report(observed, operation, node);
-        let bytes = node_bytes(observed, node);
-        let bytes_reported = report.map_or(0, |report| report.bytes.min(bytes));
-        let bytes_done = if step == NodeStep::Done { bytes } else { bytes_reported };
-        let waits = if matches!(step, NodeStep::Done | NodeStep::Cancelled) {
-            None
-        } else if observed.is_up(NodeId(node)) {
-            let waiting = report.filter(|report| !report.waits.is_empty());
-            waiting.map(|report| format!("node {node}: {}", report.waits))
-        } else {
-            Some(format!("node {node} is silent"))
-        };
-        Self { node, step, bytes, bytes_done, waits }
-    }
-
-    fn into_move(self) -> MoveStatus {
-        let node = Some(self.node);
-        let step = self.step.as_move_step().to_owned();
-        MoveStatus { shard: None, from: node, to: node, bytes: self.bytes, step, waits: self.waits }
-    }
-}
-
 /// Fills in the progress of `operation` if it is a purge. Each node counts as one move.
 pub(crate) fn describe(
     catalog: &wire::Catalog,
@@ -201,14 +144,6 @@ pub(crate) fn describe(
     let Some(purge) = &operation.purge else { return };
     let nodes = progress_of_nodes(map, observed, operation, purge);
     status.moves_done = purge.finished.len() as u64;
-    status.moves_total = nodes.len() as u64;
-    if is_open(operation) {
-        status.bytes_done = nodes.iter().map(|node| node.bytes_done).sum();
-        status.bytes_total = nodes.iter().map(|node| node.bytes).sum();
-    } else {
-        status.bytes_done = operation.bytes;
-        status.bytes_total = operation.bytes;
-    }
     if operation.state() == OperationState::Running
         && let Some((first, _)) = current(catalog)
     {
@@ -218,9 +153,7 @@ pub(crate) fn describe(
             Some(format!("it begins after operation {}", first.id))
         };
     }
-    if let Some(moves) = &mut status.moves {
-        *moves = nodes.into_iter().map(NodeProgress::into_move).collect();
-    }
+    add_up(nodes, operation, status);
 }
 
 /// The nodes that have finished, and then those that have not.
@@ -235,14 +168,18 @@ fn progress_of_nodes(
     let step_of_left = if !is_open(operation) {
         NodeStep::Cancelled
     } else if purge.settled {
-        NodeStep::Cleaning
+        NodeStep::Working
     } else {
         NodeStep::Planned
     };
     let mut nodes = Vec::new();
     for &node in purge.finished.iter().chain(&left) {
         let step = if left.contains(&node) { step_of_left } else { NodeStep::Done };
-        nodes.push(NodeProgress::new(observed, operation.id, node, step));
+        let (report, bytes) = (report(observed, operation.id, node), node_bytes(observed, node));
+        let bytes_reported = report.map_or(0, |report| report.bytes.min(bytes));
+        let bytes_done = if step == NodeStep::Done { bytes } else { bytes_reported };
+        let waits = step.waits(observed, node, report.map(|report| &report.waits));
+        nodes.push(NodeProgress { node, step, bytes, bytes_done, waits });
     }
     nodes
 }
