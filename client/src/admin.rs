@@ -2,13 +2,16 @@
 
 use std::time::Duration;
 
+use borough_proto::cluster::replicas::Marker;
 use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::{
     ClusterStatus, Collection, CollectionList, CollectionOptions, FormatUpgrade, OperationList,
-    OperationStatus, RebalancePlan, RepairTime, Revival, Revive, StorageEngine, TimeRepairPlan,
+    OperationStatus, RebalancePlan, RepairTime, Revival, Revive, SetEngine, SetReplicas, StorageEngine,
+    TimeRepairPlan,
 };
 use bytes::Bytes;
 use http::Method;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Core;
@@ -55,9 +58,7 @@ impl Admin {
     /// [`Error::Conflict`] when the change would add or remove the sort key.
     pub async fn put_collection(&self, name: &str, options: &CollectionOptions) -> Result<Collection> {
         let operation = format!("put collection {name}");
-        let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
-        let out = out.json(encode(&operation, options)?);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::PUT, collection_target(&operation, name)?, options).await
     }
 
     /// The collection, or `None`.
@@ -78,8 +79,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn collections(&self) -> Result<Vec<Collection>> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/collections".to_owned());
-        Ok(self.typed::<CollectionList>("list collections".to_owned(), out, Outcome::NotApplied).await?.items)
+        Ok(self.read::<CollectionList>("list collections", "collections").await?.items)
     }
 
     /// Deletes a collection and its documents. Returns whether it existed.
@@ -103,8 +103,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn status(&self) -> Result<ClusterStatus> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/cluster".to_owned());
-        self.typed("get cluster status".to_owned(), out, Outcome::NotApplied).await
+        self.read("get cluster status", "cluster").await
     }
 
     /// Raises the cluster to the newest data format. Afterwards no node can be rolled back to an older release.
@@ -113,8 +112,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Conflict`] with the name of a node that is too old or down.
     pub async fn upgrade_cluster(&self) -> Result<FormatUpgrade> {
-        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:upgrade".to_owned()).repeatable();
-        self.typed("upgrade the cluster".to_owned(), out, Outcome::Applied).await
+        self.order("upgrade the cluster".to_owned(), "cluster:upgrade").await
     }
 
     /// Starts to change the number of replicas of every shard. While that runs,
@@ -125,10 +123,8 @@ impl Admin {
     /// number is being set.
     pub async fn set_replicas(&self, replicas: u32) -> Result<OperationStatus> {
         let operation = format!("set the replica count to {replicas}");
-        let body =
-            crate::request::encode(&operation, &borough_proto::rest::http_api::SetReplicas::new(replicas))?;
-        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setReplicas".to_owned()).json(body);
-        self.typed(operation, out.repeatable(), Outcome::Applied).await
+        let target = "/admin/v1/cluster:setReplicas".to_owned();
+        self.change(&operation, Method::POST, target, &SetReplicas::new(replicas)).await
     }
 
     /// Starts to convert every node to a storage engine, one at a time. While that
@@ -138,10 +134,8 @@ impl Admin {
     /// [`Error::Conflict`] when a node is down or short of disk space, or the other engine is being set.
     pub async fn set_engine(&self, engine: StorageEngine) -> Result<OperationStatus> {
         let operation = format!("set the storage engine to {}", engine.name());
-        let body =
-            crate::request::encode(&operation, &borough_proto::rest::http_api::SetEngine::new(engine))?;
-        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:setEngine".to_owned()).json(body);
-        self.typed(operation, out.repeatable(), Outcome::Applied).await
+        let target = "/admin/v1/cluster:setEngine".to_owned();
+        self.change(&operation, Method::POST, target, &SetEngine::new(engine)).await
     }
 
     /// Appends a marker to the log of the group that `replica` belongs to, and returns its index.
@@ -149,10 +143,10 @@ impl Admin {
     /// # Errors
     /// [`Error::Conflict`] without a quorum.
     pub async fn mark(&self, replica: u64) -> Result<u64> {
-        let out = Outgoing::write(Method::POST, format!("/admin/v1/replicas/{replica}:mark")).repeatable();
-        let marker: borough_proto::cluster::replicas::Marker =
-            self.typed(format!("mark replica {replica}"), out, Outcome::Applied).await?;
-        Ok(marker.index)
+        Ok(self
+            .order::<Marker>(format!("mark replica {replica}"), &format!("replicas/{replica}:mark"))
+            .await?
+            .index)
     }
 
     /// Starts to remove everything that was deleted before now from the files of all nodes.
@@ -161,8 +155,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn purge(&self) -> Result<OperationStatus> {
-        let out = Outgoing::write(Method::POST, "/admin/v1/cluster:purge".to_owned()).repeatable();
-        self.typed("start a purge".to_owned(), out, Outcome::Applied).await
+        self.order("start a purge".to_owned(), "cluster:purge").await
     }
 
     /// Which stored times lie in the future.
@@ -181,9 +174,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Conflict`] when the clocks disagree, or there is nothing to repair.
     pub async fn repair_time(&self, repair: &RepairTime) -> Result<OperationStatus> {
-        let (path, operation) = ("/admin/v1/cluster:repairTime".to_owned(), "repair the time".to_owned());
-        let out = Outgoing::write(Method::POST, path).json(encode(&operation, repair)?);
-        self.typed(operation, out.repeatable(), Outcome::Applied).await
+        self.change("repair the time", Method::POST, "/admin/v1/cluster:repairTime".to_owned(), repair).await
     }
 
     /// What reviving the shards of these lost nodes may lose. Once that has started, its progress or its report.
@@ -203,9 +194,7 @@ impl Admin {
     /// # Errors
     /// As [`Self::revival`], and when a shard would start empty without `allow_empty`.
     pub async fn revive(&self, request: &Revive) -> Result<Revival> {
-        let (path, operation) = ("/admin/v1/cluster:revive".to_owned(), "revive shards".to_owned());
-        let out = Outgoing::write(Method::POST, path).json(encode(&operation, request)?);
-        self.typed(operation, out.repeatable(), Outcome::Applied).await
+        self.change("revive shards", Method::POST, "/admin/v1/cluster:revive".to_owned(), request).await
     }
 
     /// What a rebalance would do now.
@@ -231,9 +220,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn operations(&self) -> Result<Vec<OperationStatus>> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/operations".to_owned());
-        let list: OperationList = self.typed("list operations".to_owned(), out, Outcome::NotApplied).await?;
-        Ok(list.items)
+        Ok(self.read::<OperationList>("list operations", "operations").await?.items)
     }
 
     /// An operation with its moves.
@@ -242,8 +229,7 @@ impl Admin {
     /// [`Error::NotFound`], or when the request fails or times out.
     pub async fn operation(&self, id: &str) -> Result<OperationStatus> {
         let operation = format!("get operation {id}");
-        let out = Outgoing::read(Method::GET, format!("/admin/v1/operations/{}", number(&operation, id)?));
-        self.typed(operation, out, Outcome::NotApplied).await
+        self.read(&operation, &format!("operations/{}", number(&operation, id)?)).await
     }
 
     /// Pauses an operation. Moves in progress finish; no new ones start.
@@ -338,7 +324,7 @@ impl Admin {
         self.order(operation, &format!("operations/{id}:{verb}")).await
     }
 
-    async fn order(&self, operation: String, path: &str) -> Result<OperationStatus> {
+    async fn order<T: DeserializeOwned>(&self, operation: String, path: &str) -> Result<T> {
         let out = Outgoing::write(Method::POST, format!("/admin/v1/{path}")).repeatable();
         self.typed(operation, out, Outcome::Applied).await
     }
@@ -361,6 +347,33 @@ impl Admin {
     /// When the request fails or times out.
     pub async fn get(&self, path: &str) -> Result<Bytes> {
         self.send(format!("get {path}"), Outgoing::read(Method::GET, format!("/admin/v1/{path}"))).await
+    }
+
+    /// A `GET` under `/admin/v1`.
+    async fn read<T: DeserializeOwned>(&self, operation: &str, path: &str) -> Result<T> {
+        let out = Outgoing::read(Method::GET, format!("/admin/v1/{path}"));
+        self.typed(operation.to_owned(), out, Outcome::NotApplied).await
+    }
+
+    /// A change with a JSON body, which may be sent again.
+    async fn change<T: DeserializeOwned>(
+        &self,
+        operation: &str,
+        method: Method,
+        target: String,
+        body: &impl Serialize,
+    ) -> Result<T> {
+        let out = Outgoing::write(method, target).repeatable().json(encode(operation, body)?);
+        self.typed(operation.to_owned(), out, Outcome::Applied).await
+    }
+
+    /// Returns whether the target existed.
+    async fn delete(&self, operation: String, target: String) -> Result<bool> {
+        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
+            Ok(_) => Ok(true),
+            Err(Error::NotFound(_)) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     pub(crate) async fn typed<T: DeserializeOwned>(

@@ -19,9 +19,7 @@ impl Admin {
     /// As for [`Self::put_collection`].
     pub async fn put_collection_with(&self, name: &str, options: &CollectionPatch) -> Result<Collection> {
         let operation = format!("put collection {name}");
-        let out = Outgoing::write(Method::PUT, collection_target(&operation, name)?).repeatable();
-        let out = out.json(encode(&operation, options)?);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::PUT, collection_target(&operation, name)?, options).await
     }
 
     /// Changes the options that `patch` has, and keeps the others.
@@ -45,9 +43,7 @@ impl Admin {
 
     async fn send_patch(&self, name: &str, patch: &CollectionPatch) -> Result<Collection> {
         let operation = format!("patch collection {name}");
-        let out = Outgoing::write(Method::PATCH, collection_target(&operation, name)?).repeatable();
-        let out = out.json(encode(&operation, patch)?);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::PATCH, collection_target(&operation, name)?, patch).await
     }
 
     /// Starts recording a collection's changes, or stops with `None`. Its other options stay as they are.

@@ -4,14 +4,10 @@ use std::time::UNIX_EPOCH;
 
 use borough_proto::health::conditions::Condition;
 use borough_proto::health::doctor::Report;
-use borough_proto::rest::error::Outcome;
 use borough_proto::rest::http_api::{ClusterDetails, ClusterEventList};
-use http::Method;
-use serde::de::DeserializeOwned;
 
 use super::Admin;
 use crate::error::Result;
-use crate::transport::rest::Outgoing;
 
 impl Admin {
     /// [`Self::status`] with the newest backup, a standby's lag and the conditions.
@@ -53,10 +49,5 @@ impl Admin {
     /// As [`Self::findings`].
     pub async fn events(&self) -> Result<ClusterEventList> {
         self.read("list events", "events").await
-    }
-
-    async fn read<T: DeserializeOwned>(&self, operation: &str, path: &str) -> Result<T> {
-        let out = Outgoing::read(Method::GET, format!("/admin/v1/{path}"));
-        self.typed(operation.to_owned(), out, Outcome::NotApplied).await
     }
 }

@@ -11,8 +11,9 @@ use http::Method;
 
 use crate::admin::violations::{Build, Definition};
 use crate::admin::{Admin, collection_target};
-use crate::error::{Error, Result};
-use crate::request::encode;
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::transport::rest::{Outgoing, segment};
 
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(200);
@@ -56,8 +57,7 @@ impl Admin {
         {
             definition.folding = None;
         }
-        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, &definition)?);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::PUT, target, &definition).await
     }
 
     /// Makes the first changes of `batch`, at least one, in one change of the catalog. It needs data format 8.
@@ -65,10 +65,8 @@ impl Admin {
     /// # Errors
     /// The refusal of the first change, or when the request fails or times out.
     pub async fn change_definitions(&self, batch: &DefinitionBatch) -> Result<DefinitionResults> {
-        let operation = "change definitions".to_owned();
-        let out = Outgoing::write(Method::POST, "/admin/v1/definitions:batchChange".to_owned()).repeatable();
-        let out = out.json(encode(&operation, batch)?);
-        self.typed(operation, out, Outcome::Applied).await
+        let target = "/admin/v1/definitions:batchChange".to_owned();
+        self.change("change definitions", Method::POST, target, batch).await
     }
 
     /// An index and its state.
@@ -112,11 +110,7 @@ impl Admin {
     /// When the request fails or times out.
     pub async fn delete_index(&self, collection: &str, name: &str) -> Result<bool> {
         let (operation, target) = index_target("delete", collection, name)?;
-        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
-            Ok(_) => Ok(true),
-            Err(Error::NotFound(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.delete(operation, target).await
     }
 }
 

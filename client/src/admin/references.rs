@@ -7,8 +7,9 @@ use http::Method;
 use crate::admin::indexes::POLL_EVERY;
 use crate::admin::violations::{Build, Definition};
 use crate::admin::{Admin, collection_target};
-use crate::error::{Error, Result};
-use crate::request::encode;
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
@@ -43,9 +44,8 @@ impl Admin {
         name: &str,
         definition: &ReferenceDefinition,
     ) -> Result<Reference> {
-        let Call { operation, target } = reference_call("create", collection, name)?;
-        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, definition)?);
-        self.typed(operation, out, Outcome::Applied).await
+        let (operation, target) = reference_target("create", collection, name)?;
+        self.change(&operation, Method::PUT, target, definition).await
     }
 
     /// A reference and its state.
@@ -53,7 +53,7 @@ impl Admin {
     /// # Errors
     /// [`Error::NotFound`], or when the request fails or times out.
     pub async fn reference(&self, collection: &str, name: &str) -> Result<Reference> {
-        let Call { operation, target } = reference_call("get", collection, name)?;
+        let (operation, target) = reference_target("get", collection, name)?;
         self.typed(operation, Outgoing::read(Method::GET, target), Outcome::NotApplied).await
     }
 
@@ -89,25 +89,15 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn delete_reference(&self, collection: &str, name: &str) -> Result<bool> {
-        let Call { operation, target } = reference_call("delete", collection, name)?;
-        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
-            Ok(_) => Ok(true),
-            Err(Error::NotFound(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        let (operation, target) = reference_target("delete", collection, name)?;
+        self.delete(operation, target).await
     }
 }
 
-struct Call {
-    /// Its name in errors.
-    operation: String,
-    /// The URL's path.
-    target: String,
-}
-
-fn reference_call(verb: &str, collection: &str, name: &str) -> Result<Call> {
+/// The call's name for errors, and its path.
+fn reference_target(verb: &str, collection: &str, name: &str) -> Result<(String, String)> {
     let operation = format!("{verb} reference {name} of {collection}");
     let target =
         format!("{}/references/{}", collection_target(&operation, collection)?, segment(&operation, name)?);
-    Ok(Call { operation, target })
+    Ok((operation, target))
 }

@@ -8,8 +8,9 @@ use http::Method;
 use serde_json::json;
 
 use super::Admin;
-use crate::error::{Error, Result};
-use crate::request::encode;
+#[cfg(doc)]
+use crate::error::Error;
+use crate::error::Result;
 use crate::transport::rest::{Outgoing, segment};
 
 impl Admin {
@@ -25,8 +26,7 @@ impl Admin {
         options: &SubscriptionOptions,
     ) -> Result<SubscriptionStatus> {
         let (operation, target) = target("put", name)?;
-        let out = Outgoing::write(Method::PUT, target).repeatable().json(encode(&operation, options)?);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::PUT, target, options).await
     }
 
     /// A subscription with its backlog.
@@ -43,11 +43,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn subscriptions(&self) -> Result<Vec<SubscriptionStatus>> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/subscriptions".to_owned());
-        Ok(self
-            .typed::<SubscriptionList>("list subscriptions".to_owned(), out, Outcome::NotApplied)
-            .await?
-            .items)
+        Ok(self.read::<SubscriptionList>("list subscriptions", "subscriptions").await?.items)
     }
 
     /// Discards the events before `time` (RFC 3339, `oldest` or `now`) and delivers the retained later ones again.
@@ -57,9 +53,7 @@ impl Admin {
     /// [`Error::NotFound`], or when the request fails or times out.
     pub async fn seek_subscription(&self, name: &str, time: Option<&str>) -> Result<SubscriptionStatus> {
         let (operation, target) = target("seek", name)?;
-        let body = encode(&operation, &json!({ "time": time }))?;
-        let out = Outgoing::write(Method::POST, target + ":seek").repeatable().json(body);
-        self.typed(operation, out, Outcome::Applied).await
+        self.change(&operation, Method::POST, target + ":seek", &json!({ "time": time })).await
     }
 
     /// Queues the subscription's dead letters again, and deletes each in the same atomic step. So after an error or a
@@ -71,9 +65,9 @@ impl Admin {
         let (operation, target) = target("redrive", name)?;
         let mut total = RedriveResult::default();
         loop {
-            let body = encode(&operation, &json!({ "pageToken": total.next_page_token }))?;
-            let out = Outgoing::write(Method::POST, format!("{target}:redrive")).repeatable().json(body);
-            let step: RedriveResult = self.typed(operation.clone(), out, Outcome::Applied).await?;
+            let body = json!({ "pageToken": total.next_page_token });
+            let step: RedriveResult =
+                self.change(&operation, Method::POST, format!("{target}:redrive"), &body).await?;
             total.queued += step.queued;
             total.skipped += step.skipped;
             total.next_page_token = step.next_page_token;
@@ -89,11 +83,7 @@ impl Admin {
     /// When the request fails or times out.
     pub async fn delete_subscription(&self, name: &str) -> Result<bool> {
         let (operation, target) = target("delete", name)?;
-        match self.send(operation, Outgoing::write(Method::DELETE, target).repeatable()).await {
-            Ok(_) => Ok(true),
-            Err(Error::NotFound(_)) => Ok(false),
-            Err(error) => Err(error),
-        }
+        self.delete(operation, target).await
     }
 }
 

@@ -26,8 +26,7 @@ impl Admin {
     /// # Errors
     /// When the request fails or times out.
     pub async fn tokens(&self) -> Result<Vec<Token>> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/tokens".to_owned());
-        Ok(self.typed::<TokenList>("list tokens".to_owned(), out, Outcome::NotApplied).await?.items)
+        Ok(self.read::<TokenList>("list tokens", "tokens").await?.items)
     }
 
     /// Revokes a token. Returns whether it existed.
@@ -58,8 +57,7 @@ impl Admin {
     /// # Errors
     /// [`Error::Unauthorized`] without a valid token, if tokens are required.
     pub async fn whoami(&self) -> Result<Whoami> {
-        let out = Outgoing::read(Method::GET, "/admin/v1/whoami".to_owned());
-        self.typed("check the token".to_owned(), out, Outcome::NotApplied).await
+        self.read("check the token", "whoami").await
     }
 
     /// Requires tokens on every router, permanently.

@@ -187,8 +187,7 @@ impl<T> Listing<T> {
     pub fn keyed(self) -> Listing<Keyed<T>> {
         let Self { core, call, mut query, .. } = self;
         query.keys = true;
-        let (ready, fetching, ended) = (VecDeque::new(), None, false);
-        Listing { core, call, query, ready, fetching, ended, seen: None, kind: PhantomData }
+        Listing::with_call(core, call, query)
     }
 
     /// Each document with its key, exact bytes and expiry time, as [`BatchWrite::restore`](crate::BatchWrite::restore)
@@ -196,8 +195,7 @@ impl<T> Listing<T> {
     pub fn records(self) -> Listing<http_api::Record> {
         let Self { core, call, mut query, .. } = self;
         query.full = true;
-        let (ready, fetching, ended) = (VecDeque::new(), None, false);
-        Listing { core, call, query, ready, fetching, ended, seen: None, kind: PhantomData }
+        Listing::with_call(core, call, query)
     }
 
     /// The stream that this is already; reads well at the end of a chain.

@@ -98,6 +98,12 @@ pub(crate) fn check_collection(operation: &str, name: &str) -> Result<()> {
     Err(Error::refused(operation, ProblemType::BadRequest, detail))
 }
 
+/// Checks a collection, and the id if the call is about one partition.
+fn check_scope(call: &Call, collection: &str, partition: Option<&str>) -> Result<()> {
+    check_collection(&call.operation, collection)?;
+    partition.map_or(Ok(()), |id| check_id(&call.operation, id))
+}
+
 #[derive(Debug, Clone)]
 pub(crate) enum Action {
     Put(Bytes),
@@ -244,10 +250,7 @@ impl Transport {
     }
 
     pub async fn list(&self, call: &Call, query: &ListQuery) -> Result<http_api::Page> {
-        check_collection(&call.operation, &query.collection)?;
-        if let Some(partition) = &query.partition {
-            check_id(&call.operation, partition)?;
-        }
+        check_scope(call, &query.collection, query.partition.as_deref())?;
         either!(self.list(call, query))
     }
 
@@ -258,10 +261,7 @@ impl Transport {
         partition: Option<&str>,
         request: http_api::QueryRequest,
     ) -> Result<http_api::QueryPage> {
-        check_collection(&call.operation, collection)?;
-        if let Some(id) = partition {
-            check_id(&call.operation, id)?;
-        }
+        check_scope(call, collection, partition)?;
         either!(self.search(call, collection, partition, request))
     }
 
@@ -272,10 +272,7 @@ impl Transport {
         partition: Option<&str>,
         request: http_api::AggregateRequest,
     ) -> Result<http_api::AggregateReply> {
-        check_collection(&call.operation, collection)?;
-        if let Some(id) = partition {
-            check_id(&call.operation, id)?;
-        }
+        check_scope(call, collection, partition)?;
         either!(self.aggregate(call, collection, partition, request))
     }
 
@@ -301,10 +298,7 @@ impl Transport {
     }
 
     pub async fn size(&self, call: &Call, collection: &str, id: Option<&str>) -> Result<http_api::Size> {
-        check_collection(&call.operation, collection)?;
-        if let Some(id) = id {
-            check_id(&call.operation, id)?;
-        }
+        check_scope(call, collection, id)?;
         either!(self.size(call, collection, id))
     }
 
