@@ -253,16 +253,14 @@ impl Error {
             403 => Self::Forbidden(refusal),
             404 => Self::NotFound(refusal),
             409 => Self::Conflict(refusal),
-            412 => Self::precondition_failed(refusal),
+            412 => {
+                Self::PreconditionFailed { current: refusal.current.clone(), op: refusal.problem.op, refusal }
+            }
             429 => Self::RateLimited { retry_after: refusal.retry_after, refusal },
             503 => Self::Unavailable { retry_after: refusal.retry_after, refusal },
             400..=499 => Self::Invalid(refusal),
             _ => Self::Unknown(refusal),
         }
-    }
-
-    fn precondition_failed(refusal: Box<Refusal>) -> Self {
-        Self::PreconditionFailed { current: refusal.current.clone(), op: refusal.problem.op, refusal }
     }
 
     /// A refusal by the client itself: nothing was sent.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use borough_launch::local_cluster::{Port, start_servers};
-use borough_launch::proxy::{End, Links};
+use borough_launch::proxy::{ANY_PORT, End, Links};
 use borough_proto::cluster::shard_count::SplitRules;
 use borough_proto::rest::http_api::{ClusterStatus, headers};
 use futures::FutureExt as _;
@@ -219,7 +219,7 @@ impl Cluster {
             }
             self.old_ports.push(std::mem::replace(&mut node.port, Port::pick()?));
             node.addr = match self.links.as_ref().zip(node.end) {
-                Some((links, end)) => links.attach(end, &node.port.addr())?,
+                Some((links, end)) => links.attach(ANY_PORT, end, &node.port.addr())?,
                 None => node.port.addr(),
             };
         }

@@ -29,11 +29,11 @@ mod security;
 mod server;
 mod shutdown;
 mod supervise;
+#[cfg(test)]
+pub(crate) mod tests;
 
 use admin_port::AdminPort;
 pub use in_process::InProcess;
-#[cfg(test)]
-pub(crate) use open::build;
 pub(crate) use open::open_stored;
 use server::{Serving, grpc, listen};
 use shutdown::{DRAIN_MAX, hand_over, stop};

@@ -350,11 +350,7 @@ fn envelope(format: u32, content: &str) -> Vec<u8> {
     format!("{{\"format\":{format},\"sha256\":\"{checksum}\",\"content\":{content}}}\n").into()
 }
 
-pub fn encode_json(content: &impl Serialize) -> Result<Vec<u8>> {
-    encode_json_as(VERSION, content)
-}
-
-pub(crate) fn encode_json_as(format: u32, content: &impl Serialize) -> Result<Vec<u8>> {
+pub fn encode_json(format: u32, content: &impl Serialize) -> Result<Vec<u8>> {
     let bytes = envelope(format, &serde_json::to_string(content)?);
     anyhow::ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the backup has too many files for one cut");
     Ok(bytes)

@@ -35,7 +35,7 @@ pub struct BadKeyFile(String);
 
 /// The keys of one command, by fingerprint. Without any, backups are not encrypted.
 #[derive(Default)]
-pub(crate) struct Keys {
+pub struct Keys {
     /// Also those of the private keys.
     public: BTreeMap<String, Recipient>,
     private: BTreeMap<String, Identity>,

@@ -26,7 +26,7 @@ pub use chains::writer::Writer;
 pub use connection::{Connection, connect};
 pub use event::{CutSummary, Event, Observer, Phase};
 pub use hinted::without_hint;
-pub use keys::{BadKeyFile, GeneratedKey, generate_key};
+pub use keys::{BadKeyFile, GeneratedKey, Keys, generate_key};
 pub use restore::{NotRestored, RestoreOptions, Restored, restore};
 pub use standby::{Promoted, Standby, StandbyState, StandbyStatus};
 pub use storage::{Storage, StorageOptions};

@@ -14,7 +14,9 @@ use crate::chains::by_time::last_until;
 use crate::chains::chain::head_file;
 use crate::chains::retention;
 use crate::format::data::{Builder, decompress};
-use crate::format::{Collection, Cut, FILE_BYTES_MAX, Head, Subscription, decode_json, encode_json, sha256};
+use crate::format::{
+    Collection, Cut, FILE_BYTES_MAX, Head, Subscription, VERSION, decode_json, encode_json, sha256,
+};
 use crate::{Chain, Point, Storage, read_documents, verify};
 
 struct Backup {
@@ -120,7 +122,7 @@ async fn a_chain_that_is_deleted_during_a_verification_is_no_damage() {
             deleting.call_once(|| {
                 let (head, mark) =
                     (root.join(head_file(&old.name)), Head { deleted: true, ..Head::default() });
-                fs::write(&head, encode_json(&mark).unwrap()).unwrap();
+                fs::write(&head, encode_json(VERSION, &mark).unwrap()).unwrap();
                 fs::remove_dir_all(root.join(&old.name)).unwrap();
                 if is_finished {
                     fs::remove_file(head).unwrap();
@@ -378,7 +380,7 @@ async fn cleaning_deletes_only_unlisted_files_of_an_intact_chain() {
 
 #[test]
 fn every_bit_of_a_json_file_is_checked_and_a_newer_format_is_named() {
-    let good = encode_json(&Cut::default()).unwrap();
+    let good = encode_json(VERSION, &Cut::default()).unwrap();
     assert_eq!(decode_json("f", &good), Ok(Cut::default()));
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();

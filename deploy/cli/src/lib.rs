@@ -42,7 +42,7 @@ pub fn run() -> ExitCode {
         if let Some(warning) = build_info::warning().filter(|_| error.kind() == ErrorKind::DisplayVersion) {
             eprintln!("warning: {warning}");
         }
-        without_passwords(cli::help::improve(error)).exit()
+        without_passwords(cli::help::improve(error, &Vec::from_iter(std::env::args_os()))).exit()
     });
     match start(cli) {
         Ok(()) => ExitCode::SUCCESS,

@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 16 << 10;
 const CHUNKS_MAX: usize = 256;
 /// How late the runtime's timer may be.
 const TIMER_SLACK: Duration = Duration::from_millis(2);
-const ANY_PORT: &str = "127.0.0.1:0";
+pub const ANY_PORT: &str = "127.0.0.1:0";
 
 /// Who is at one end of a link, by its number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -139,16 +139,11 @@ impl Links {
         Self { shared: Arc::new(shared), tasks: Mutex::default() }
     }
 
-    /// Puts a proxy in front of `target`, the address on which `end` listens, and gives the proxy's address.
+    /// Puts a proxy at `address` in front of `target`, on which `end` listens, and gives the address that it has bound.
     ///
     /// # Errors
     /// When no port can be bound.
-    pub fn attach(&self, end: End, target: &str) -> anyhow::Result<String> {
-        self.attach_at(ANY_PORT, end, target)
-    }
-
-    /// [`Self::attach`] with the proxy at `address`.
-    pub(crate) fn attach_at(&self, address: &str, end: End, target: &str) -> anyhow::Result<String> {
+    pub fn attach(&self, address: &str, end: End, target: &str) -> anyhow::Result<String> {
         let listener = listen_at(address)?;
         let address = listener.local_addr().context("address of a proxy")?.to_string();
         let (shared, target) = (Arc::clone(&self.shared), target.to_owned());

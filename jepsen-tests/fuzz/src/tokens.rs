@@ -50,8 +50,12 @@ pub fn seal(inside: &[u8]) -> String {
 
 fn watch_token(cursor: &Cursor) {
     let token = cursor.encode(QUERY);
-    assert_eq!(Cursor::decode(&token, QUERY).as_ref(), Some(cursor), "a token is read back");
-    assert_eq!(Cursor::decode(&token, !QUERY), None, "a token of another feed");
+    assert_eq!(
+        Cursor::decode(&token, [QUERY]).map(|(read, _)| read).as_ref(),
+        Some(cursor),
+        "a token is read back"
+    );
+    assert_eq!(Cursor::decode(&token, [!QUERY]), None, "a token of another feed");
     assert!(Place::decode(&token, QUERY).is_err(), "a watch token is not a page token");
 }
 
@@ -63,7 +67,7 @@ fn cursor(input: &mut Input<'_>, Place { hash, last }: Place) -> Cursor {
 }
 
 fn page_token(token: &str) {
-    Cursor::decode(token, QUERY).inspect(watch_token);
+    Cursor::decode(token, [QUERY]).inspect(|(cursor, _)| watch_token(cursor));
     if let Ok(place) = Place::decode(token, QUERY) {
         assert_eq!(place.encode(QUERY), token, "a place has one token");
         assert!(Place::decode(token, !QUERY).is_err(), "a token of another listing");

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use borough_launch::local_cluster::{Port, Role, Server};
-use borough_launch::proxy::{End, Links};
+use borough_launch::proxy::{ANY_PORT, End, Links};
 
 use super::HEAL_LIMIT;
 use super::member::Member;
@@ -67,7 +67,7 @@ impl Node {
         let mut server = Server::new(Role::Node, name, launch(None, true, dir, env)?, Port::pick()?);
         server.seeds = join.to_vec();
         if let Some((links, end)) = on {
-            server.addr = links.attach(end, &server.addr)?;
+            server.addr = links.attach(ANY_PORT, end, &server.addr)?;
         }
         Ok(Self::new(server, on.map(|(_, end)| end), shim))
     }

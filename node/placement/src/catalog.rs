@@ -58,7 +58,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     let reply = match command.change {
         Some(Change::RaiseFormat(_)) => changed(),
         Some(Change::Batch(batch)) => batch::apply(catalog, batch),
-        Some(Change::Index(change)) => indexes::change(catalog, change),
+        Some(Change::Index(change)) => indexes::change(catalog, change, 0),
         Some(Change::IndexRound(next)) => indexes::next_round(catalog, &next),
         Some(Change::SetChanges(set)) => changes::set(catalog, set),
         Some(Change::Init(init)) => initialize(catalog, init),

@@ -478,7 +478,10 @@ mod tests {
         }
         assert!(cache.bytes() <= 1 << 20, "{} bytes", cache.bytes());
         assert!(cache.entries() > 1000);
-        assert_eq!((cache.warm.entries(), cache.warm.used_bytes()), (0, cache.bytes()));
+        assert_eq!(
+            (cache.warm.entries(), cache.warm.used_bytes.load(std::sync::atomic::Ordering::Relaxed)),
+            (0, cache.bytes())
+        );
     }
 
     #[tokio::test]
@@ -522,7 +525,7 @@ mod tests {
                 assert!(found.is_none_or(|found| found == record(version - 1)), "version {version}");
             }
         });
-        assert_eq!(cache.warm.used_bytes(), cache.bytes());
+        assert_eq!(cache.warm.used_bytes.load(std::sync::atomic::Ordering::Relaxed), cache.bytes());
         assert!(cache.bytes() <= 8 << 10, "{} bytes", cache.bytes());
     }
 }

@@ -9,7 +9,7 @@ use borough_net::tls::{ClusterTls, Credentials, Role};
 use borough_node_storage::fault::crash;
 use borough_node_storage::identity::{DataDir, DataDirError, ENGINE_DIR, Identity, LOG_DIR, REPLACE_NODE};
 use borough_node_storage::migrate;
-use borough_node_storage::store::{self, BufferedEngine, Engine, move_aside, open_sized_engine};
+use borough_node_storage::store::{self, BufferedEngine, Engine, move_aside, open_engine};
 use borough_node_storage::wal::{Options, Wal, WalError};
 use borough_proto::cluster::run::{Lineage, Run};
 use borough_proto::{ClusterMap, ReplicaId, wire};
@@ -33,17 +33,6 @@ use crate::raft::{Groups, Peers};
 const SPACES_EXPECTED: usize = 33;
 /// Replicas that recover at the same time. sled reads all that was written since the last start.
 const OPENED_AT_ONCE: usize = 8;
-
-/// [`check`] and [`recover`].
-#[cfg(test)]
-pub(crate) async fn build(
-    config: Config,
-    dir: DataDir,
-    environment: Environment,
-) -> Result<Arc<Node>, RunError> {
-    let checked = check(&config, &dir, environment.connector).await?;
-    recover(config, dir, environment, checked, None).await
-}
 
 /// A directory that the cluster does not object to.
 pub(super) struct Checked {
@@ -249,7 +238,7 @@ async fn recover_log(
 ) -> Result<Wal, RunError> {
     let open = || {
         let (path, options) = (dir.path().join(LOG_DIR), options.clone());
-        blocking(move || Wal::open_with(&path, options))
+        blocking(move || Wal::open(&path, options))
     };
     let opened = match open().await? {
         // A missing file may yet be put back.
@@ -314,7 +303,7 @@ async fn recover_engine(
         let sizes = config.buffers().fjall(config.cpus());
         blocking(move || {
             migrate::run(&path)?;
-            open_sized_engine(kind, &path, cache_bytes, SPACES_EXPECTED, sizes)
+            open_engine(kind, &path, cache_bytes, SPACES_EXPECTED, sizes)
         })
     };
     let opened = match open().await? {

@@ -492,13 +492,9 @@ fn unknown_collection() -> Fault {
     Fault::new(FaultCode::UnknownCollection, "there is no such collection")
 }
 
-fn timed_out() -> Fault {
-    Fault::new(FaultCode::DeadlineExceeded, "the deadline passed")
-}
-
 /// A read changes nothing, so its outcome is always known.
 fn read_timed_out() -> Fault {
-    timed_out().with_outcome(wire::Outcome::NotApplied)
+    Fault::new(FaultCode::DeadlineExceeded, "the deadline passed").with_outcome(wire::Outcome::NotApplied)
 }
 
 /// Runs a read until its deadline. An `async fn` would hold `reading` twice, and copy it when it starts.

@@ -149,13 +149,8 @@ impl Locks {
         self.state.lock().is_free(None, Purpose::Apply, locks)
     }
 
-    /// Joins the queue; `None` if it is full.
-    pub fn request(&self, purpose: Purpose, locks: LockSet) -> Option<Ticket<'_>> {
-        self.request_since(Instant::now(), purpose, locks)
-    }
-
-    /// The same for a call that `began` earlier.
-    pub fn request_since(&self, began: Instant, purpose: Purpose, locks: LockSet) -> Option<Ticket<'_>> {
+    /// Joins the queue for a call that `began` at that time; `None` if the queue is full.
+    pub fn request(&self, began: Instant, purpose: Purpose, locks: LockSet) -> Option<Ticket<'_>> {
         self.change(|state| {
             if locks.keys().filter_map(|key| state.queues.get(key)).any(|queue| queue.len() >= QUEUE_MAX) {
                 return None;
@@ -245,10 +240,11 @@ mod tests {
     #[test]
     fn a_waiting_prepare_is_not_overtaken() {
         let locks = Locks::default();
-        let writes = [(); 2].map(|()| locks.request(Purpose::Apply, writing(&["a"])).unwrap());
+        let writes =
+            [(); 2].map(|()| locks.request(Instant::now(), Purpose::Apply, writing(&["a"])).unwrap());
         assert!(writes.iter().all(Ticket::is_granted));
-        let mut prepare = locks.request(Purpose::Prepare, writing(&["a", "b"])).unwrap();
-        let mut later = locks.request(Purpose::Apply, writing(&["b"])).unwrap();
+        let mut prepare = locks.request(Instant::now(), Purpose::Prepare, writing(&["a", "b"])).unwrap();
+        let mut later = locks.request(Instant::now(), Purpose::Apply, writing(&["b"])).unwrap();
         assert!(!has_turn(&mut prepare) && !has_turn(&mut later));
         assert!(locks.is_free(&writing(&["c"])));
         drop(writes);
@@ -263,8 +259,8 @@ mod tests {
     fn an_older_call_passes_waiters_but_not_the_holder() {
         let (locks, earlier) = (Locks::default(), Instant::now() - std::time::Duration::from_millis(1));
         let [holder, mut waiter] =
-            [(); 2].map(|()| locks.request(Purpose::Prepare, writing(&["a"])).unwrap());
-        let mut older = locks.request_since(earlier, Purpose::Prepare, writing(&["a"])).unwrap();
+            [(); 2].map(|()| locks.request(Instant::now(), Purpose::Prepare, writing(&["a"])).unwrap());
+        let mut older = locks.request(earlier, Purpose::Prepare, writing(&["a"])).unwrap();
         assert!(!has_turn(&mut older));
         drop(holder);
         assert!(has_turn(&mut older) && !has_turn(&mut waiter));
@@ -273,10 +269,11 @@ mod tests {
     #[test]
     fn the_queue_of_a_document_is_bounded() {
         let locks = Locks::default();
-        let queued: Vec<_> = std::iter::from_fn(|| locks.request(Purpose::Prepare, writing(&["a"])))
-            .take(2 * QUEUE_MAX)
-            .collect();
+        let queued: Vec<_> =
+            std::iter::from_fn(|| locks.request(Instant::now(), Purpose::Prepare, writing(&["a"])))
+                .take(2 * QUEUE_MAX)
+                .collect();
         assert_eq!(queued.len(), QUEUE_MAX);
-        assert!(locks.request(Purpose::Prepare, writing(&["b"])).unwrap().is_granted());
+        assert!(locks.request(Instant::now(), Purpose::Prepare, writing(&["b"])).unwrap().is_granted());
     }
 }

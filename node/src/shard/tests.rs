@@ -45,7 +45,7 @@ impl Alone {
         };
         let mut config = config(dir.path(), EngineKind::Sled, &[]);
         change(&mut config);
-        let building = lifecycle::build(config, DataDir::open(dir.path()).unwrap(), environment);
+        let building = lifecycle::tests::build(config, DataDir::open(dir.path()).unwrap(), environment);
         let node = Box::pin(building).await.unwrap();
         node.open(GroupId(1), ReplicaId(1), Some(NodeId(1)), 1).await.unwrap();
         let shard = node.shard(borough_proto::ShardId(0)).unwrap();

@@ -79,7 +79,7 @@ pub(super) async fn acquire(
     locks: LockSet,
     wait: Wait,
 ) -> Result<Ticket<'_>, Fault> {
-    let mut ticket = host.machine().locks.request_since(wait.began, purpose, locks).ok_or_else(|| Fault {
+    let mut ticket = host.machine().locks.request(wait.began, purpose, locks).ok_or_else(|| Fault {
         retry_after_ms: 1000,
         ..Fault::new(FaultCode::Contended, format!("{QUEUE_MAX} requests are waiting for the same document"))
     })?;
@@ -109,7 +109,12 @@ pub async fn serve(host: &impl Host, steps: wire::Steps, deadline: Instant) -> R
     } else {
         for (unit, reply) in steps.units.iter().zip(&mut replies) {
             let locks = locks_with_targets(host, &[unit]);
-            match host.machine().locks.request(Purpose::Prepare, locks).filter(Ticket::is_granted) {
+            match host
+                .machine()
+                .locks
+                .request(Instant::now(), Purpose::Prepare, locks)
+                .filter(Ticket::is_granted)
+            {
                 Some(ticket) => tickets.push(ticket),
                 None => *reply = Some(txn::blocked(unit)),
             }

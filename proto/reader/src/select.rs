@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use borough_proto::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
-use borough_proto::rest::http_api::{CountReply, QueryPlan};
+use borough_proto::rest::http_api::{Count, QueryPlan};
 use borough_proto::{NodeId, ShardId, wire};
 use borough_query::Invalid;
 use borough_query::planner::search::Selection;
@@ -191,9 +191,9 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         collection: u32,
         selection: Option<&Selection>,
-    ) -> Result<Result<CountReply, Problem>, ForwardError> {
+    ) -> Result<Result<Count, Problem>, ForwardError> {
         let Some(selection) = selection else {
-            return Ok(Ok(CountReply { count: self.count_all(collection).await?, warnings: Vec::new() }));
+            return Ok(Ok(Count { count: self.count_all(collection).await?, warnings: Vec::new() }));
         };
         if let Some(problem) = self.refuse_own_ids(selection).await? {
             return Ok(Err(problem));
@@ -208,7 +208,7 @@ impl<C: ReadContext> Reader<'_, C> {
             None => Box::pin(self.count_documents(selection)).await?,
         };
         let reviewed = self.review(selection, &checks, count > 0).await?;
-        Ok(reviewed.map(|warnings| CountReply { count, warnings }))
+        Ok(reviewed.map(|warnings| Count { count, warnings }))
     }
 
     /// Counts matches that the nodes must test one by one. Also returns what those documents show about the paths.

@@ -46,9 +46,7 @@ pub use growth::Growth;
 pub use health::{
     ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, EmbeddedRouter, LastBackup, StandbyInfo,
 };
-pub use index::{
-    Count, CountReply, FieldType, Folding, Index, IndexDefinition, IndexField, IndexList, IndexScope,
-};
+pub use index::{Count, FieldType, Folding, Index, IndexDefinition, IndexField, IndexList, IndexScope};
 pub use object::Object;
 pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryRequest, ReadKey};
 pub use record::{BatchRestore, Record, parse_time};

@@ -13,7 +13,6 @@ use borough_proto::health::conditions::LOST_QUORUM_REMEDY;
 use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::wire;
 use borough_proto::wire::access_client::AccessClient;
-use borough_proto::wire::cluster_client::ClusterClient;
 use borough_proto::wire::revivals_client::RevivalsClient;
 use borough_proto::wire::subscriptions_client::SubscriptionsClient;
 use tokio::time::Instant;
@@ -46,8 +45,8 @@ impl ClusterCalls {
     /// # Errors
     /// 503 when no node answers.
     pub async fn status(&self, deadline: Instant) -> Result<wire::StatusReply, Refusal> {
-        let call = async |mut client: ClusterClient<FencedChannel>| {
-            client.status(wire::StatusRequest::default()).await
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).status(wire::StatusRequest::default()).await
         };
         self.call(false, deadline, call).await
     }
@@ -64,7 +63,7 @@ impl ClusterCalls {
     ) -> Result<wire::PutCollectionReply, Refusal> {
         let request = wire::PutCollectionRequest { collection: Some(info), kept };
         let call =
-            async |mut client: ClusterClient<FencedChannel>| client.put_collection(request.clone()).await;
+            async |channel: FencedChannel| cluster_client(channel).put_collection(request.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -77,7 +76,7 @@ impl ClusterCalls {
         change: wire::SetChanges,
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
-        let call = async |mut client: ClusterClient<FencedChannel>| client.record_changes(change).await;
+        let call = async |channel: FencedChannel| cluster_client(channel).record_changes(change).await;
         self.call(true, deadline, call).await
     }
 
@@ -92,7 +91,7 @@ impl ClusterCalls {
     ) -> Result<wire::DeleteCollectionReply, Refusal> {
         let request = wire::DeleteCollectionRequest { name: name.to_owned() };
         let call =
-            async |mut client: ClusterClient<FencedChannel>| client.delete_collection(request.clone()).await;
+            async |channel: FencedChannel| cluster_client(channel).delete_collection(request.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -105,7 +104,7 @@ impl ClusterCalls {
         change: wire::IndexChange,
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
-        let call = async |mut client: ClusterClient<FencedChannel>| client.change_index(change.clone()).await;
+        let call = async |channel: FencedChannel| cluster_client(channel).change_index(change.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -119,7 +118,7 @@ impl ClusterCalls {
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
         let call =
-            async |mut client: ClusterClient<FencedChannel>| client.change_definitions(batch.clone()).await;
+            async |channel: FencedChannel| cluster_client(channel).change_definitions(batch.clone()).await;
         self.call(true, deadline, call).await
     }
 
@@ -137,10 +136,10 @@ impl ClusterCalls {
         );
         let request = wire::OperateRequest { forwarded: false, call: Some(call) };
         let in_doubt = AtomicUsize::new(0);
-        let ask = async |mut client: ClusterClient<FencedChannel>| {
+        let ask = async |channel: FencedChannel| {
             // An attempt that times out is dropped, and stays counted.
             in_doubt.fetch_add(1, Ordering::Relaxed);
-            let reply = client.operate(request).await;
+            let reply = cluster_client(channel).operate(request).await;
             if !reply.as_ref().is_err_and(maybe_done) {
                 in_doubt.fetch_sub(1, Ordering::Relaxed);
             }
@@ -170,7 +169,7 @@ impl ClusterCalls {
         deadline: Instant,
     ) -> Result<wire::OperateReply, Refusal> {
         let call = async |channel: FencedChannel| RevivalsClient::new(channel).revive(request.clone()).await;
-        let reply = self.call_on(!request.validate_only, deadline, call).await?;
+        let reply = self.call(!request.validate_only, deadline, call).await?;
         if reply.result() == OperateResult::Refused {
             return Err(Refusal::new(ProblemType::Conflict, reply.refused).outcome(Outcome::NotApplied));
         }
@@ -188,7 +187,7 @@ impl ClusterCalls {
     ) -> Result<wire::CatalogReply, Refusal> {
         let call =
             async |channel: FencedChannel| SubscriptionsClient::new(channel).change(change.clone()).await;
-        self.call_on(true, deadline, call).await
+        self.call(true, deadline, call).await
     }
 
     /// Changes tokens or the security state. Sending it again is harmless.
@@ -202,24 +201,11 @@ impl ClusterCalls {
     ) -> Result<wire::SecurityReply, Refusal> {
         let change = wire::SecurityChange { action: Some(action) };
         let call = async |channel: FencedChannel| AccessClient::new(channel).change(change.clone()).await;
-        self.call_on(true, deadline, call).await
-    }
-
-    /// [`Self::call_on`] for the `Cluster` service.
-    async fn call<T, F>(
-        &self,
-        changes: bool,
-        deadline: Instant,
-        call: impl Fn(ClusterClient<FencedChannel>) -> F,
-    ) -> Result<T, Refusal>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.call_on(changes, deadline, move |channel| call(cluster_client(channel))).await
+        self.call(true, deadline, call).await
     }
 
     /// Asks one node after the other until one answers or the deadline passes.
-    async fn call_on<T, F>(
+    async fn call<T, F>(
         &self,
         changes: bool,
         deadline: Instant,

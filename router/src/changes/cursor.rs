@@ -109,14 +109,8 @@ impl Cursor {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    /// `None` if the token is damaged or belongs to another query.
-    #[cfg(feature = "fuzzing")]
-    pub fn decode(token: &str, query: u64) -> Option<Self> {
-        Self::decode_any(token, [query]).map(|(cursor, _)| cursor)
-    }
-
     /// Also returns the one of `queries` that the token belongs to. `None` if it is damaged or belongs to none.
-    pub(crate) fn decode_any(token: &str, queries: impl IntoIterator<Item = u64>) -> Option<(Self, u64)> {
+    pub fn decode(token: &str, queries: impl IntoIterator<Item = u64>) -> Option<(Self, u64)> {
         let bytes = URL_SAFE_NO_PAD.decode((token.len() <= TOKEN_BYTES_MAX).then_some(token)?).ok()?;
         let (payload, checksum) = bytes.split_last_chunk()?;
         let checksum = u64::from_be_bytes(*checksum);

@@ -106,10 +106,6 @@ impl<'de> Visitor<'de> for KeyVisitor {
         Ok(BatchKey::Id(id.to_owned()))
     }
 
-    fn visit_string<E: Error>(self, id: String) -> Result<BatchKey, E> {
-        Ok(BatchKey::Id(id))
-    }
-
     fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<BatchKey, A::Error> {
         #[derive(serde::Deserialize)]
         #[serde(deny_unknown_fields)]

@@ -3,7 +3,7 @@
 #![expect(dead_code, reason = "only their descriptions are used")]
 
 use borough_proto::rest::http_api::{
-    BatchGetRequest, BatchReply, BatchWriteRequest, CountReply, Page, Size, TransactRequest, TransactionOp,
+    BatchGetRequest, BatchReply, BatchWriteRequest, Count, Page, Size, TransactRequest, TransactionOp,
 };
 
 use super::parameters::{
@@ -71,7 +71,7 @@ fn transact() {}
 /// Count documents exactly
 #[utoipa::path(get, path = "/v1/{collection}:count", operation_id = "countDocuments", tag = "collections",
     params(InCollection, Filter, Freshness, Session, Timeout),
-    responses((status = 200, description = "The number of matching documents.", body = CountReply, example = json!({"count": 42})),
+    responses((status = 200, description = "The number of matching documents.", body = Count, example = json!({"count": 42})),
         (status = 409, response = Problem), ReadProblems, CallProblems))]
 fn count_documents() {}
 

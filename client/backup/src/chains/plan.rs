@@ -112,13 +112,9 @@ impl Plan {
         Ok(plan)
     }
 
-    /// Never falls back to an earlier cut because the requested one is damaged.
-    pub async fn at(storage: &Storage, point: Point, now_ms: u64) -> Result<Self> {
-        Self::at_for(storage, point, now_ms, None).await
-    }
-
-    /// Like [`Self::at`]. With an `id`, it may read fewer files, and the plan is then exact only for that id.
-    pub async fn at_for(storage: &Storage, point: Point, now_ms: u64, id: Option<&str>) -> Result<Self> {
+    /// Never falls back to an earlier cut because the requested one is damaged. With an `id`, it may read fewer files, and
+    /// the plan is then exact only for that id.
+    pub async fn at(storage: &Storage, point: Point, now_ms: u64, id: Option<&str>) -> Result<Self> {
         let chains = Chain::list(storage).await?;
         let wanted = match point {
             Point::Moment(time_ms) => {
@@ -197,7 +193,7 @@ pub type Documents = BTreeMap<(String, String, Option<String>), CopyRecord>;
 
 /// Reads the unexpired documents of a cut into memory. For tests and small backups.
 pub async fn read_documents(storage: &Storage, point: Point) -> Result<Documents> {
-    let plan = Plan::at(storage, point, now_ms()).await?;
+    let plan = Plan::at(storage, point, now_ms(), None).await?;
     let mut documents = Documents::new();
     for file in plan.files() {
         for record in plan.read(storage, file).await? {

@@ -83,12 +83,8 @@ impl DataFile {
         Ok(())
     }
 
-    /// Checks and decodes an unencrypted file.
-    pub fn decode(&self, bytes: &[u8]) -> Result<Vec<CopyRecord>, Damage> {
-        self.decode_with(bytes, &Keys::default())
-    }
-
-    pub(crate) fn decode_with(&self, bytes: &[u8], keys: &Keys) -> Result<Vec<CopyRecord>, Damage> {
+    /// Checks and decodes the file.
+    pub fn decode(&self, bytes: &[u8], keys: &Keys) -> Result<Vec<CopyRecord>, Damage> {
         self.check(bytes)?;
         let plain =
             if keys.is_empty() { decompress(bytes) } else { decompress(&keys.decrypt(&self.name, bytes)?) };
@@ -167,13 +163,9 @@ impl Builder {
         (self.plain.len() / BYTES_TARGET).max(1)
     }
 
-    /// The name includes part of the checksum, so that no retry or other worker replaces it with other content.
-    pub fn finish(self, stem: &str) -> Result<(DataFile, Vec<u8>)> {
-        self.finish_with(stem, &Keys::default())
-    }
-
-    /// The checksum is that of the encrypted file, so it needs no key and reveals nothing.
-    pub(crate) fn finish_with(self, stem: &str, keys: &Keys) -> Result<(DataFile, Vec<u8>)> {
+    /// The name includes part of the checksum, so that no retry or other worker replaces it with other content. The
+    /// checksum is that of the encrypted file, so it needs no key and reveals nothing.
+    pub fn finish(self, stem: &str, keys: &Keys) -> Result<(DataFile, Vec<u8>)> {
         // Level 1 has no dynamic Huffman codes, so it does little for JSON.
         let mut gzip = GzEncoder::new(Vec::new(), Compression::new(2));
         gzip.write_all(&self.plain)?;
@@ -206,7 +198,7 @@ mod tests {
                     ..Default::default()
                 }])
                 .unwrap();
-            records.finish(&format!("1-2/pages/{stem}.0")).unwrap().0
+            records.finish(&format!("1-2/pages/{stem}.0"), &Keys::default()).unwrap().0
         };
         let holds = |file: DataFile| [hash_id("a"), hash_id("b"), 5].map(|hash| file.may_hold(hash));
         assert_eq!(holds(file("all", 1)), [true, true, true]);

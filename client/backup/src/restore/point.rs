@@ -50,7 +50,7 @@ pub(crate) async fn plan(
         now_ms = cluster_time_ms(client).await?;
     }
     let id = if let Scope::Partition(id) = scope { Some(id) } else { None };
-    let (mut plan, map) = (Plan::at_for(storage, point, now_ms, id).await?, client.map().await?);
+    let (mut plan, map) = (Plan::at(storage, point, now_ms, id).await?, client.map().await?);
     if matches!(scope, Scope::Everything) && plan.between.is_some() {
         refuse_closed(plan.cut.restores.closed_ms, plan.cut.time_ms)?;
     }
@@ -63,7 +63,7 @@ pub(crate) async fn plan(
         observer(Event::Notice(format!(
             "skipping cut {number}, which was taken around a restore; to restore it, use --cut {number}"
         )));
-        plan = Plan::at(storage, Point::Cut(number.saturating_sub(1)), now_ms).await?;
+        plan = Plan::at(storage, Point::Cut(number.saturating_sub(1)), now_ms, None).await?;
     }
     Ok(plan)
 }

@@ -12,7 +12,7 @@ use super::Storage;
 use crate::CutSummary;
 use crate::chains::chain::cut_file;
 use crate::format::data::Builder;
-use crate::format::{Cut, DataFile, Head, PREVIOUS_VERSION, decode_json, encode_json_as, sha256};
+use crate::format::{Cut, DataFile, Head, PREVIOUS_VERSION, decode_json, encode_json, sha256};
 use crate::keys::SUFFIX;
 
 impl Storage {
@@ -21,21 +21,18 @@ impl Storage {
     }
 
     pub(crate) async fn write_json(&self, name: &str, content: &impl Serialize) -> Result<()> {
-        self.write(name, encode_json_as(PREVIOUS_VERSION, content)?).await
+        self.write(name, encode_json(PREVIOUS_VERSION, content)?).await
     }
 
     /// Writes a cut of the chain with this `head`.
     pub(crate) async fn write_cut(&self, cut: &Cut, head: &Head) -> Result<CutSummary> {
         let file = cut_file(&cut.chain, cut.number);
         if self.keys.is_empty() {
-            return self
-                .write(&file, encode_json_as(cut.format(), &cut.stored())?)
-                .await
-                .map(|()| cut.into());
+            return self.write(&file, encode_json(cut.format(), &cut.stored())?).await.map(|()| cut.into());
         }
         let (plain, keys) = (Cut { bridge: head.bridge_checksum(), ..cut.stored() }, Arc::clone(&self.keys));
         let sealed = spawn_blocking(move || plain.seal(&keys)).await??;
-        let bytes = encode_json_as(cut.format(), &sealed)?;
+        let bytes = encode_json(cut.format(), &sealed)?;
         let pin = Some(sha256(&bytes));
         self.write(&file, bytes).await?;
         Ok(CutSummary { keys: sealed.keys, pin, ..CutSummary::from(cut) })
@@ -68,7 +65,7 @@ impl Storage {
 
     pub(crate) async fn read_records(&self, file: &DataFile) -> Result<Vec<CopyRecord>> {
         let (bytes, file, keys) = (self.read(&file.name).await?, file.clone(), Arc::clone(&self.keys));
-        Ok(spawn_blocking(move || file.decode_with(&bytes, &keys)).await??)
+        Ok(spawn_blocking(move || file.decode(&bytes, &keys)).await??)
     }
 
     pub(crate) async fn check_checksum(&self, file: &DataFile) -> Result<()> {
@@ -99,7 +96,7 @@ impl Storage {
             return Ok(None);
         }
         let (stem, keys) = (format!("{stem}.{number}"), Arc::clone(&self.keys));
-        let (file, bytes) = spawn_blocking(move || records.finish_with(&stem, &keys)).await??;
+        let (file, bytes) = spawn_blocking(move || records.finish(&stem, &keys)).await??;
         self.write(&file.name, bytes).await?;
         Ok(Some(file))
     }

@@ -174,7 +174,7 @@ async fn a_recovery_encrypts_its_report_and_releases_see_another_cluster() {
 async fn retention_names_the_old_chains_that_it_keeps() {
     let backup = Backup::new();
     let chains = [backup.add_chain(1).await, backup.add_chain(4).await, backup.add_chain(7).await];
-    let mark = crate::format::encode_json(&serde_json::json!({"cut": 6})).unwrap();
+    let mark = crate::format::encode_json(crate::format::VERSION, &serde_json::json!({"cut": 6})).unwrap();
     backup.storage.write("standbys/a.json", mark).await.unwrap();
     let restore = format!("{}/restores/a", chains[0].name);
     backup.storage.write(&restore, Vec::new()).await.unwrap();

@@ -154,7 +154,7 @@ impl Worker<'_> {
     }
 
     async fn read_file(&self, head: &Head, (hash, cursor): Resume, last: u64) -> Result<Filled> {
-        let mut pages = self.client.pages_from(hash..=last, cursor).with_backlogs(head.subscriptions);
+        let mut pages = self.client.pages(hash..=last, cursor).with_backlogs(head.subscriptions);
         let mut records = Builder::default();
         while !records.is_full()
             && let Some(batch) = pages.next_batch().await?

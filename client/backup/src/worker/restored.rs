@@ -50,7 +50,8 @@ impl Worker<'_> {
             }
             None => with_keys || record.idempotency.is_none(),
         };
-        let pages = self.client.pages(0..=u64::MAX).with_backlogs(true).of_collections(collections);
+        let pages =
+            self.client.pages(0..=u64::MAX, Vec::new()).with_backlogs(true).of_collections(collections);
         let batches = stream::try_unfold(pages, move |mut pages| async move {
             let Some(mut batch) = pages.next_batch().await? else { return anyhow::Ok(None) };
             batch.retain_mut(keep);

@@ -79,7 +79,7 @@ impl Direct {
             None => None,
         };
         let scope = info.as_deref().map_or(Scope::All, Scope::Collection);
-        let planned = delete_all::unit_with(&way.map, scope, id, call.key().as_ref(), request);
+        let planned = delete_all::unit(&way.map, scope, id, call.key().as_ref(), request);
         let (_, unit) = planned.map_err(|problem| call.refused(problem))?;
         let reply = way.write_one(unit).await?.ops.pop().unwrap_or_default();
         delete_all::conclude(&way.forwarder.watch().map(), id, &reply)

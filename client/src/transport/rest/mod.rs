@@ -10,7 +10,7 @@ mod reply;
 use borough_proto::data::document::{KeyField, inspect_unbounded};
 use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::{
-    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, CountReply, DeleteAllRequest,
+    AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, Count, DeleteAllRequest,
     DeleteInStepsRequest, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, StepwiseDeletion,
     TransactionOp, headers,
 };
@@ -18,7 +18,6 @@ use bytes::Bytes;
 use http::Method;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, IF_MATCH, IF_NONE_MATCH};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub(crate) use connection::{Answer, Pool};
@@ -29,6 +28,7 @@ use super::cache::Found;
 use super::{Action, BatchOp, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule, envelope};
 use crate::document::{Etag, RawDoc, parse_time};
 use crate::error::{Error, Refusal, Result};
+use crate::request::encode;
 
 /// Everything but RFC 3986's unreserved characters.
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -69,12 +69,6 @@ fn conditional(call: &Call, out: Outgoing, rule: &WriteRule) -> Result<Outgoing>
 /// The query of a write.
 fn ttl_query(ttl: Option<&str>) -> String {
     ttl.map_or_else(String::new, |ttl| format!("?ttl={ttl}"))
-}
-
-/// A JSON body of our own types.
-fn body<T: Serialize>(operation: &str, value: &T) -> Result<Bytes> {
-    let json = serde_json::to_vec(value);
-    json.map(Bytes::from).map_err(|source| Error::Encode { operation: operation.to_owned(), source })
 }
 
 impl Rest {
@@ -121,10 +115,10 @@ impl Rest {
             Action::Put(document) => Outgoing::write(Method::PUT, target).body(JSON, document.clone()),
             Action::Patch(merge) => Outgoing::write(Method::PATCH, target).body(MERGE_PATCH, merge.clone()),
             Action::Add(request) => {
-                Outgoing::write(Method::POST, target).json(body(&call.operation, request)?)
+                Outgoing::write(Method::POST, target).json(encode(&call.operation, request)?)
             }
             Action::Update(request) => {
-                Outgoing::write(Method::POST, target).json(body(&call.operation, request)?)
+                Outgoing::write(Method::POST, target).json(encode(&call.operation, request)?)
             }
             Action::Delete => Outgoing::write(Method::DELETE, target),
         };
@@ -197,7 +191,7 @@ impl Rest {
         request: DeleteInStepsRequest,
     ) -> Result<StepwiseDeletion> {
         let target = format!("{}:deleteInSteps", target(&call.operation, key)?);
-        let out = Outgoing::write(Method::POST, target).json(body(&call.operation, &request)?);
+        let out = Outgoing::write(Method::POST, target).json(encode(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &conditional(call, out, rule)?).await?, Outcome::Applied)
     }
 
@@ -210,12 +204,12 @@ impl Rest {
     ) -> Result<Deletion> {
         // With the suffix, even `.` and `..` are ordinary path segments.
         let target = format!("/v1/{}/{}:deleteAll", collection.unwrap_or("partitions"), encoded(id));
-        let out = Outgoing::write(Method::POST, target).json(body(&call.operation, &request)?);
+        let out = Outgoing::write(Method::POST, target).json(encode(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &out).await?, Outcome::Applied)
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
-        let body = body(&call.operation, &BatchGetRequest { ids: keys })?;
+        let body = encode(&call.operation, &BatchGetRequest { ids: keys })?;
         let out = read(call, Method::POST, format!("/v1/{collection}:batchGet")).body(JSON, body);
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
@@ -276,7 +270,7 @@ impl Rest {
         });
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let mut out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
-            .json(body(&call.operation, &request)?);
+            .json(encode(&call.operation, &request)?);
         // Percent-encoded text is a valid header.
         if let Some(preferences) = preferences.and_then(|text| HeaderValue::try_from(text).ok()) {
             out = out.header(HeaderName::from_static("prefer"), preferences);
@@ -293,7 +287,7 @@ impl Rest {
     ) -> Result<AggregateReply> {
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let out = read(call, Method::POST, format!("/v1/{collection}{id}:aggregate"))
-            .json(body(&call.operation, &request)?);
+            .json(encode(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
 
@@ -304,7 +298,7 @@ impl Rest {
 
     pub async fn count(&self, call: &Call, collection: &str, filter: &str) -> Result<u64> {
         let out = read(call, Method::GET, format!("/v1/{collection}:count?filter={}", encoded(filter)));
-        let reply: CountReply = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
+        let reply: Count = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
         crate::queries::search::log(&reply.warnings);
         Ok(reply.count)
     }

@@ -4,8 +4,9 @@ use borough_proto::limits::BATCH_ITEMS_MAX;
 use borough_proto::rest::error::Outcome;
 use borough_proto::rest::http_api::{BatchGetRequest, BatchKey};
 
-use super::{Method, Rest, body, decoded, read};
+use super::{Method, Rest, decoded, read};
 use crate::error::{Error, Result};
+use crate::request::encode;
 use crate::transport::{BatchOp, BatchReply, Call, check_collection, check_items, check_reply};
 
 impl Rest {
@@ -13,7 +14,7 @@ impl Rest {
         let count = ids.len();
         check_collection(&call.operation, collection)?;
         check_items(call, count, BATCH_ITEMS_MAX)?;
-        let body = body(&call.operation, &BatchGetRequest { ids })?;
+        let body = encode(&call.operation, &BatchGetRequest { ids })?;
         let out = read(call, Method::POST, format!("/v1/{collection}:batchGet?full=true")).json(body);
         let reply: BatchReply = decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)?;
         if reply.items.len() != count {

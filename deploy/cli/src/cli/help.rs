@@ -27,12 +27,8 @@ const INDENT: usize = 16;
 /// The width of piped help, as in clap.
 const COLUMNS: u16 = 100;
 
-/// Replaces what clap has to say about this process's arguments.
-pub fn improve(error: Error) -> Error {
-    improve_for(error, &std::env::args_os().collect::<Vec<_>>())
-}
-
-fn improve_for(mut error: Error, arguments: &[OsString]) -> Error {
+/// Replaces what clap has to say about `arguments`.
+pub fn improve(mut error: Error, arguments: &[OsString]) -> Error {
     match (error.kind(), error.get(ContextKind::InvalidSubcommand)) {
         (ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand, _) => {
             grouped().try_get_matches_from(arguments).err().unwrap_or(error)
@@ -98,7 +94,7 @@ mod tests {
 
     fn said(line: &str) -> String {
         let arguments: Vec<_> = line.split(' ').map(OsString::from).collect();
-        improve_for(Cli::try_parse_from(&arguments).unwrap_err(), &arguments).to_string()
+        improve(Cli::try_parse_from(&arguments).unwrap_err(), &arguments).to_string()
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(crate) fn node_defaults() -> Dict {
 /// # Errors
 /// [`ConfigError`] with every fault of both.
 pub fn load_node(sources: &Sources) -> Result<NodeSettings, ConfigError> {
-    load_with_memory(sources, memory::available())
+    load_node_over(&[], sources).map_err(|faults| faults.into_error("node"))
 }
 
 /// Each key that a source has set, and which source that was.
@@ -74,11 +74,7 @@ pub(crate) fn load_node_over(base: &[Flag], sources: &Sources) -> Result<NodeSet
     load(base, sources, memory::available())
 }
 
-pub(super) fn load_with_memory(sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, ConfigError> {
-    load(&[], sources, memory).map_err(|faults| faults.into_error("node"))
-}
-
-fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, Faults> {
+pub(super) fn load(base: &[Flag], sources: &Sources, memory: Option<u64>) -> Result<NodeSettings, Faults> {
     let defaults = node_defaults();
     let (mut leaves, mut faults) = read(sources, &defaults);
     let is_on = leaves

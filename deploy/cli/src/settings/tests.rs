@@ -351,7 +351,8 @@ fn the_section_router_configures_an_embedded_router() {
         flag("router.advertise", "https://db1.example:8443/"),
         flag("router.cors.origins", "*"),
     ];
-    let settings = embedded::load_with_memory(&with(flags), Some(2 << 30)).unwrap();
+    let settings =
+        embedded::load(&[], &with(flags), Some(2 << 30)).map_err(|faults| faults.into_error("node")).unwrap();
     let (node, router) = (settings.node, settings.router.unwrap());
     assert_eq!(settings.advertise, Advertise::Url("https://db1.example:8443".to_owned()));
     assert_eq!((router.listen.port(), node.listen.port()), (9, 7070));

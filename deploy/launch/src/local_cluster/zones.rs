@@ -69,7 +69,7 @@ impl Network {
         server.args.extend(end.outbound().map(|address| format!("--set=outbound-address={address}")));
         if matches!(end, End::Node(_)) {
             self.ports.push(std::mem::replace(&mut server.port, Port::pick()?));
-            links.attach_at(&server.addr, end, &server.port.addr())?;
+            links.attach(&server.addr, end, &server.port.addr())?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use std::fs;
 use std::path::Path;
 
 use borough_node::base::config::LogConfig;
-use borough_node_storage::wal::{Damage, GroupLog, Recovered, Wal, WalError};
+use borough_node_storage::wal::{Damage, GroupLog, Options, Recovered, Wal, WalError};
 use borough_proto::ReplicaId;
 use bytes::Bytes;
 
@@ -59,7 +59,7 @@ fn write(dir: &Path, segments: &[Segment]) {
 
 fn open(dir: &Path) -> Result<(Wal, Recovered), WalError> {
     let config = LogConfig { segment_bytes: CAPACITY, cache_bytes: 1 << 10, ..LogConfig::default() };
-    Wal::open(dir, &config)
+    Wal::open(dir, Options::from(&config))
 }
 
 /// A replica that is served, or where it is damaged.

@@ -10,6 +10,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context as _;
+use borough_node_storage::config::FjallSizes;
 use borough_node_storage::store::{Batch, Engine, SpaceId, open_engine};
 use borough_proto::ReplicaId;
 use borough_proto::rest::error::ProblemType;
@@ -200,7 +201,13 @@ fn find_in_space(dir: &Path, engine: &str) -> anyhow::Result<Option<Bytes>> {
 }
 
 fn engine_in(dir: &Path, engine: &str) -> anyhow::Result<Arc<dyn Engine>> {
-    Ok(open_engine(serde_json::from_value(json!(engine))?, &dir.join("engine"), 1 << 20, 1)?)
+    Ok(open_engine(
+        serde_json::from_value(json!(engine))?,
+        &dir.join("engine"),
+        1 << 20,
+        1,
+        FjallSizes::STANDARD,
+    )?)
 }
 
 /// What the child printed behind `name: `.

@@ -11,12 +11,8 @@ use borough_query::language::rules;
 
 use super::{changed, operations, references, refuse};
 
-pub(super) fn change(catalog: &mut wire::Catalog, change: wire::IndexChange) -> wire::CatalogReply {
-    change_beside(catalog, change, 0)
-}
-
 /// `other_bytes` is the size of the conditions of the indexes that are out of the catalog.
-fn change_beside(
+pub(super) fn change(
     catalog: &mut wire::Catalog,
     change: wire::IndexChange,
     other_bytes: usize,
@@ -89,7 +85,7 @@ impl ByCollection {
             wanted.index.as_ref().filter(|index| index.replaces == 0).map(|index| index.collection);
         let (Some(collection), Some(map)) = (collection, catalog.map.as_mut()) else {
             self.put_back(catalog);
-            return change(catalog, wanted);
+            return change(catalog, wanted, 0);
         };
         let aside = self.0.get_or_insert_with(|| {
             let (condition_bytes, mut indexes) =
@@ -102,7 +98,7 @@ impl ByCollection {
         });
         map.indexes = aside.indexes.remove(&collection).unwrap_or_default();
         aside.condition_bytes -= condition_bytes(&map.indexes);
-        let reply = change_beside(catalog, wanted, aside.condition_bytes);
+        let reply = change(catalog, wanted, aside.condition_bytes);
         let own = catalog.map.as_mut().map(|map| take(&mut map.indexes)).unwrap_or_default();
         aside.condition_bytes += condition_bytes(&own);
         aside.indexes.insert(collection, own);

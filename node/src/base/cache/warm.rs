@@ -91,7 +91,7 @@ pub(super) struct Warm {
     /// The limit for both tiers together.
     bytes_max: u64,
     /// The weight of both tiers together. An entry counts from just before it is inserted.
-    used_bytes: AtomicU64,
+    pub(super) used_bytes: AtomicU64,
     /// Selects the stripe for the next eviction, round robin.
     eviction_cursor: AtomicU64,
     /// A document has been left out or evicted since [`CacheRoom::Regained`] was last reported.
@@ -243,11 +243,6 @@ impl Warm {
 
     pub(super) fn entries(&self) -> u64 {
         self.entries.load(Relaxed)
-    }
-
-    #[cfg(test)]
-    pub(super) fn used_bytes(&self) -> u64 {
-        self.used_bytes.load(Relaxed)
     }
 }
 

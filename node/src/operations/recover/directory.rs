@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, bail};
+use borough_node_storage::config::FjallSizes;
 use borough_node_storage::identity::{self, ENGINE_DIR, LOG_DIR};
 use borough_node_storage::migrate;
 use borough_node_storage::store::{self, Engine, Space, StoreError};
@@ -164,8 +165,9 @@ impl Directory {
                 report.add_damage(&self.path, format!("{} has no valid engine marker", original.display()));
                 continue;
             };
-            let opened = migrate::run(&copy)
-                .and_then(|()| store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED));
+            let opened = migrate::run(&copy).and_then(|()| {
+                store::open_engine(kind, &copy, CACHE_BYTES, SPACES_EXPECTED, FjallSizes::STANDARD)
+            });
             let engine = self.tolerate(opened, report)?;
             engines.extend(engine.map(|engine| (engine, copy)));
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Result;
+use borough_node_storage::config::FjallSizes;
 use borough_node_storage::store::{Engine, FjallEngine, Space, SpaceId, StoreError, VersionedSpace};
 use borough_node_storage::wal::{Position, SalvagedLog};
 use borough_proto::{ClusterMap, GroupId, ReplicaId, wire};
@@ -134,7 +135,7 @@ pub(super) struct Replayer {
 
 impl Replayer {
     pub fn new(work: &Path) -> Result<Self> {
-        let engine = FjallEngine::open(&work.join("new"), CACHE_BYTES)?;
+        let engine = FjallEngine::open(&work.join("new"), CACHE_BYTES, FjallSizes::STANDARD)?;
         Ok(Self { cache: Arc::new(Cache::new(CACHE_BYTES)), engine, spaces: Cell::new(0) })
     }
 

@@ -71,7 +71,8 @@ fn damaged_records_are_passed_over_and_taken_from_the_next_replica() {
 #[test]
 fn a_flipped_bit_costs_a_log_at_most_one_batch_and_never_gives_a_wrong_record() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _) = Wal::open(dir.path(), &LogConfig { segment_bytes: 4096, ..LogConfig::default() }).unwrap();
+    let config = LogConfig { segment_bytes: 4096, ..LogConfig::default() };
+    let (wal, _) = Wal::open(dir.path(), (&config).into()).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     let record = |index| Record { index, term: 1, payload: format!("record {index}").into() };
     for index in 0..5 {

@@ -14,11 +14,12 @@ fn a_voter_stops_confirming_a_leader_before_its_next_vote_is_durable() {
     let dir = tempfile::tempdir().unwrap();
     let gate = Arc::new(Mutex::new(()));
     let passing = Arc::clone(&gate);
-    let options = Options::from(&log_config()).with_sync(move |file| {
+    let mut options = Options::from(&log_config());
+    options.sync = Arc::new(move |file: &std::fs::File| {
         let _passing = passing.lock();
         file.sync_data()
     });
-    let (wal, _) = Wal::open_with(dir.path(), options).unwrap();
+    let (wal, _) = Wal::open(dir.path(), options).unwrap();
     let engine = engine(None, dir.path());
     let state = open_replica(1, &engine, &wal);
     let leads = |replica, term| holds(&state, Leadership { group: GROUP, replica: ReplicaId(replica), term });

@@ -24,8 +24,9 @@ struct MapSource {
 async fn map_source(id: u64, join: &[String], tasks: &TaskTracker, stop: &CancellationToken) -> MapSource {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path(), EngineKind::Sled, join);
-    let node =
-        lifecycle::build(config, DataDir::open(dir.path()).unwrap(), Environment::default()).await.unwrap();
+    let node = lifecycle::tests::build(config, DataDir::open(dir.path()).unwrap(), Environment::default())
+        .await
+        .unwrap();
     node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(id) }).unwrap();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();

@@ -47,7 +47,8 @@ fn map(epoch: u64, replica: Option<ReplicaId>) -> ClusterMap {
 
 async fn node(dir: &Path) -> Arc<Node> {
     let config = config(dir, EngineKind::Sled, &[]);
-    let node = lifecycle::build(config, DataDir::open(dir).unwrap(), Environment::default()).await.unwrap();
+    let node =
+        lifecycle::tests::build(config, DataDir::open(dir).unwrap(), Environment::default()).await.unwrap();
     node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
     node
 }
@@ -93,7 +94,7 @@ fn a_node_whose_engine_is_gone_is_refused_if_its_log_was_purged() {
         let dir = tempfile::tempdir().unwrap();
         let start = || {
             let config = config(dir.path(), EngineKind::Sled, &[]);
-            lifecycle::build(config, DataDir::open(dir.path()).unwrap(), Environment::default())
+            lifecycle::tests::build(config, DataDir::open(dir.path()).unwrap(), Environment::default())
         };
         for purged in [None, Some((1, 5))] {
             let first = start().await.unwrap();
@@ -160,7 +161,7 @@ fn a_follower_that_opens_assumes_a_promise_only_once_its_directory_has_had_lease
             config.raft.lease_reads = lease_reads;
             let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::new());
             let environment = Environment { engine: Some(engine), ..Environment::default() };
-            let building = lifecycle::build(config, DataDir::open(dir.path()).unwrap(), environment);
+            let building = lifecycle::tests::build(config, DataDir::open(dir.path()).unwrap(), environment);
             let node = Box::pin(building).await.unwrap();
             node.membership.identity.set(Identity { cluster_id: "c".to_owned(), node: NodeId(1) }).unwrap();
             node.groups.prepare(GROUP, REPLICA).await.unwrap();

@@ -20,6 +20,7 @@ mod storage_suite;
 use std::path::Path;
 use std::sync::Arc;
 
+use borough_node_storage::config::FjallSizes;
 use borough_node_storage::store::snapshot::VersionedSpace;
 use borough_node_storage::store::{
     BufferedEngine, Engine, MemoryEngine, PointInTime, Space, StoreError, open_engine,
@@ -50,7 +51,7 @@ fn log_config() -> LogConfig {
 }
 
 fn open_wal(dir: &Path) -> Wal {
-    let (wal, recovered) = Wal::open(dir, &log_config()).unwrap();
+    let (wal, recovered) = Wal::open(dir, (&log_config()).into()).unwrap();
     assert!(recovered.damaged.is_empty(), "{:?}", recovered.damaged);
     wal
 }
@@ -59,7 +60,7 @@ fn open_wal(dir: &Path) -> Wal {
 fn engine(kind: Option<EngineKind>, dir: &Path) -> Arc<dyn Engine> {
     buffered(match kind {
         None => Arc::new(MemoryEngine::new()),
-        Some(kind) => open_engine(kind, dir, 32 << 20, 1).unwrap(),
+        Some(kind) => open_engine(kind, dir, 32 << 20, 1, FjallSizes::STANDARD).unwrap(),
     })
 }
 

@@ -179,11 +179,12 @@ impl Five {
         let (mut wals, mut states) = (Vec::new(), Vec::new());
         for voter in 1..=5 {
             let held = Arc::clone(&disk);
-            let options = Options::from(&log_config()).with_sync(move |file| match voter {
+            let mut options = Options::from(&log_config());
+            options.sync = Arc::new(move |file: &std::fs::File| match voter {
                 LEADER => held.sync(file),
                 _ => file.sync_data(),
             });
-            let (wal, _) = Wal::open_with(&dir.path().join(voter.to_string()), options).unwrap();
+            let (wal, _) = Wal::open(&dir.path().join(voter.to_string()), options).unwrap();
             let state = open_replica(voter, &engine(None, dir.path()), &wal);
             let network = Gated { from: voter, ..gated.clone() };
             let log = LogStorage::open(Arc::clone(&state)).await.unwrap();

@@ -80,12 +80,6 @@ impl<'a> RequestMemory<'a> {
         }
     }
 
-    /// The memory of a request that has neither a caller nor a credit.
-    #[cfg(test)]
-    pub fn unlimited(node: &'a Node) -> Self {
-        Self::new(node, &wire::DataRequest::default(), Origin::Network)
-    }
-
     fn reservation(&mut self) -> &mut Reservation {
         self.reservation.get_or_insert_with(|| self.node.admission.memory.reservation(self.caller))
     }

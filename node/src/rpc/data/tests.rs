@@ -23,7 +23,7 @@ use wire::data_reply::Result as Answer;
 use wire::data_request::Op;
 use wire::{FaultCode, OpStatus, Outcome};
 
-use super::{RequestMemory, allows_lease, read_failed, serve_write};
+use super::{Origin, RequestMemory, allows_lease, read_failed, serve_write};
 use crate::base::config::{Config, EngineKind};
 use crate::base::opening::Progress;
 use crate::lifecycle::InProcess;
@@ -412,7 +412,7 @@ async fn written(alone: &Alone, shard: &Shard, ops: Vec<wire::Op>) -> Result<Vec
     let units = ops.into_iter().map(|op| unit(vec![op])).collect();
     let command = wire::Command { units, ..Default::default() };
     let deadline = Instant::now() + Duration::from_secs(60);
-    let mut room = RequestMemory::unlimited(&alone.node);
+    let mut room = RequestMemory::new(&alone.node, &wire::DataRequest::default(), Origin::Network);
     match serve_write(&alone.node, &alone.node.map.get(), shard.clone(), &mut room, command, deadline).await {
         Ok((Answer::Write(reply), _)) => Ok(reply.units.into_iter().flat_map(|unit| unit.ops).collect()),
         Ok((other, _)) => panic!("no write: {other:?}"),

@@ -212,6 +212,7 @@ mod tests {
     use borough_state::tests::{command, delete, put, unit};
 
     use super::*;
+    use crate::rpc::data::Origin;
     use crate::shard::tests::Alone;
     use crate::transactions::background_deadline;
 
@@ -304,7 +305,7 @@ mod tests {
         };
         let (old, new) = (map(1, &[1, 2]), map(2, &[1]));
         let request = DeleteAllRequest { erase: true };
-        let (_, erase) = delete_all::unit_with(&new, delete_all::Scope::Known, "a", None, request).unwrap();
+        let (_, erase) = delete_all::unit(&new, delete_all::Scope::Known, "a", None, request).unwrap();
         let mut sent = command(0, vec![erase]);
         sent.map_epoch = required_epoch(&new, &sent.units);
         let covers_deleted = async |map: Arc<ClusterMap>| {
@@ -314,7 +315,7 @@ mod tests {
                 &alone.node,
                 &map,
                 shard,
-                &mut RequestMemory::unlimited(&alone.node),
+                &mut RequestMemory::new(&alone.node, &wire::DataRequest::default(), Origin::Network),
                 sent.clone(),
                 deadline,
             ))
@@ -386,7 +387,7 @@ mod tests {
         Box::pin(serve_subscription(
             &alone.node,
             alone.shard.clone(),
-            &mut RequestMemory::unlimited(&alone.node),
+            &mut RequestMemory::new(&alone.node, &wire::DataRequest::default(), Origin::Network),
             ask,
             background_deadline(),
         ))

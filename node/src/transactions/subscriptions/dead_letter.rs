@@ -5,7 +5,7 @@ use borough_proto::data::document::{self, DOCUMENT_ADD_ID, DOCUMENT_ADD_SORT};
 use borough_proto::data::subscription::write_event;
 use borough_proto::wire::dead_letters::Item;
 use borough_proto::wire::{self, ChangeRecord, Images};
-use borough_query::index::row::{Source, row};
+use borough_query::index::row::{Source, rows};
 use bytes::{Bytes, BytesMut};
 
 /// Where a letter has its event. No index sees the member `original.event`, because dots separate the names in a path.
@@ -50,7 +50,7 @@ impl Writer<'_> {
         let flags = if item.omit_key { 0 } else { DOCUMENT_ADD_ID | DOCUMENT_ADD_SORT };
         let source = Source { id: &item.id, sort: Some(&item.sort), flags, body: &item.document };
         document::inspect(&item.document).is_ok()
-            && self.indexes.iter().all(|index| row(index, source).is_ok())
+            && self.indexes.iter().all(|index| rows(index, source).is_ok())
     }
 
     fn render(&self, lease: wire::Lease, record: &ChangeRecord, images: Images, layout: Layout) -> Bytes {

@@ -12,6 +12,7 @@ use borough_state::UNITS_MAX;
 use borough_state::tests::{check, command, put, statuses, ttl, unit};
 use borough_state::txn::{locks_of, step_unit};
 use prost::Message;
+use tokio::time::Instant;
 
 use super::cluster::{Cluster, Replica, SHARDS, in_ms, sleep_ms};
 use super::workload::{
@@ -53,7 +54,11 @@ async fn before_commit(
     meanwhile: impl Future<Output = ()>,
 ) -> Result<()> {
     let (coordinator, own) = (cluster.leader(1), put(&cluster.id_in(1, "own"), "{}"));
-    let ahead = coordinator.machine().locks.request(Purpose::Prepare, locks_of(&unit(vec![own.clone()])));
+    let ahead = coordinator.machine().locks.request(
+        Instant::now(),
+        Purpose::Prepare,
+        locks_of(&unit(vec![own.clone()])),
+    );
     let interfere = async {
         sleep_ms(20).await;
         assert_eq!(cluster.leader(0).machine().locks.table().prepared.len(), 1);
@@ -88,7 +93,11 @@ fn a_coordinator_that_leads_again_cannot_commit_what_was_aborted() {
 fn a_transaction_aborts_if_a_participant_was_given_up_after_its_prepare() {
     simulate(0, async |cluster| {
         let (leader, own) = (cluster.leader(1), put(&cluster.id_in(1, "own"), "{}"));
-        let ahead = leader.machine().locks.request(Purpose::Prepare, locks_of(&unit(vec![own.clone()])));
+        let ahead = leader.machine().locks.request(
+            Instant::now(),
+            Purpose::Prepare,
+            locks_of(&unit(vec![own.clone()])),
+        );
         let give_up = async {
             sleep_ms(20).await;
             assert_eq!(cluster.leader(0).machine().locks.table().prepared.len(), 1);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use borough_proto::wire;
-use borough_query::index::row::{claim_of, claim_owner};
+use borough_query::index::row::{claim_owner, claims_of};
 use borough_state::index::Index;
 use borough_state::index::audit::Audit;
 use borough_state::stored_key;
@@ -41,8 +41,9 @@ pub fn after_entry(leader: &Leader, oracle: &mut Oracle) -> Result<()> {
             "{} is {stored:?}, not {expected:?}",
             key.id
         );
-        if let Some(claim) =
-            ready_index(leader).zip(stored).and_then(|(index, found)| claim_of(&index.info, (&found).into()))
+        if let Some(claim) = ready_index(leader)
+            .zip(stored)
+            .and_then(|(index, found)| claims_of(&index.info, (&found).into()).pop())
         {
             let holder = cluster.leader(cluster.shard_of(&claim.id));
             let owner = holder.replica.stored(&claim).and_then(|claim| claim_owner(&claim.body));

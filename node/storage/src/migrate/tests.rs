@@ -7,12 +7,13 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
 use super::database::{LIVE, prefix};
 use super::*;
+use crate::config::FjallSizes;
 use crate::keeper::entries;
 use crate::store::fjall::gaps::Gap;
 use crate::store::tests::damage::flip;
 use crate::store::tests::{batch, content, id, noise, put};
 use crate::store::value::{self, WHOLE};
-use crate::store::{Engine, FjallEngine};
+use crate::store::{Engine, FjallEngine, verify_all};
 
 const DROPPING: u8 = 2;
 const KEYS: u64 = 200;
@@ -75,7 +76,7 @@ fn migrated(dir: &Path) -> FjallEngine {
     run(dir).unwrap();
     let names: Vec<_> = entries(dir).collect();
     assert!(names.iter().all(|path| path.extension().is_some_and(|it| it == "tree")), "{names:?}");
-    FjallEngine::open(dir, 0).unwrap()
+    FjallEngine::open(dir, 0, FjallSizes::STANDARD).unwrap()
 }
 
 fn assert_whole(engine: &FjallEngine, replica: u64) {
@@ -92,14 +93,14 @@ fn every_live_space_becomes_a_tree() {
         writer.register(2, b"", &[DROPPING]);
         writer.register(4, b"", &[LIVE]);
         writer.close();
-        FjallEngine::open(&dir, 0).unwrap_err();
+        FjallEngine::open(&dir, 0, FjallSizes::STANDARD).unwrap_err();
         run(temp.path()).unwrap();
-        let engine = FjallEngine::open(&dir, 0).unwrap();
+        let engine = FjallEngine::open(&dir, 0, FjallSizes::STANDARD).unwrap();
         assert_eq!(engine.spaces().unwrap(), [id(1, 0), id(3, 0), id(4, 0)]);
         assert_whole(&engine, 1);
         assert_whole(&engine, 3);
         assert!(content(&*engine.open_space(id(4, 0)).unwrap()).unwrap().is_empty());
-        assert!(engine.damaged().is_empty() && engine.verify_all().all(|step| step.is_ok()));
+        assert!(engine.damaged().is_empty() && verify_all(&engine).all(|step| step.is_ok()));
     }
 }
 
@@ -119,7 +120,8 @@ fn an_interrupted_copy_counts_only_if_it_was_complete() {
     for (name, keys) in [("trash-copy-r1-g0.tree", KEYS), ("r1-g0.tree.new", 1), ("r1-g0.tree", 1)] {
         let (dir, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         Writer::new(dir.path()).close();
-        let space = FjallEngine::open(other.path(), 0).unwrap().open_space(id(1, 0)).unwrap();
+        let space =
+            FjallEngine::open(other.path(), 0, FjallSizes::STANDARD).unwrap().open_space(id(1, 0)).unwrap();
         space.apply(batch([put("newer", "value")])).unwrap();
         drop(space);
         fs::rename(other.path().join("r1-g0.tree"), dir.path().join(name)).unwrap();
@@ -134,7 +136,7 @@ fn a_restored_copy_of_the_database_overrides_it() {
     let dir = tempfile::tempdir().unwrap();
     Writer::new(dir.path()).close();
     fs::rename(dir.path().join(DATABASE), complete_copy(dir.path(), DATABASE)).unwrap();
-    FjallEngine::open(dir.path(), 0).unwrap_err();
+    FjallEngine::open(dir.path(), 0, FjallSizes::STANDARD).unwrap_err();
     fs::create_dir(dir.path().join(DATABASE)).unwrap();
     assert_whole(&migrated(dir.path()), 1);
 }

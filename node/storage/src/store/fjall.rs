@@ -62,11 +62,7 @@ impl FjallEngine {
     ///
     /// # Errors
     /// [`StoreError`] if the directory cannot be used, or still has a shared database.
-    pub fn open(parent: &Path, cache_bytes: u64) -> Result<Self, StoreError> {
-        Self::open_sized(parent, cache_bytes, FjallSizes::STANDARD)
-    }
-
-    pub(super) fn open_sized(parent: &Path, cache_bytes: u64, sizes: FjallSizes) -> Result<Self, StoreError> {
+    pub fn open(parent: &Path, cache_bytes: u64, sizes: FjallSizes) -> Result<Self, StoreError> {
         if parent.join(DATABASE).exists() || complete_copy(parent, DATABASE).exists() {
             let detail = format!("{} has a shared database, which must be migrated first", parent.display());
             return Err(StoreError::Engine { operation: "open engine", space: "any".to_owned(), detail });

@@ -40,16 +40,14 @@ pub use self::buffer::BufferedEngine;
 pub use self::convert::{ConvertibleEngine, SpaceConversion};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
-pub use self::open::{CONVERTED, MARKER, is_converted, kind_in, mark_converted, open_sized_engine};
-pub use self::open::{is_new, open_engine};
+pub use self::open::{CONVERTED, MARKER, is_converted, is_new, kind_in, mark_converted, open_engine};
 pub use self::pace::{OldFiles, Pace};
 pub use self::purge::HoldsUserData;
-pub use self::sled::SledEngine;
-pub use self::sled::open_damaged as open_damaged_sled;
+pub use self::sled::{SledEngine, open_damaged as open_damaged_sled};
 pub use self::snapshot::{PointInTime, VersionedSpace};
 pub use self::sorted::{Sorted, Unsorted};
 #[cfg(test)]
-pub(crate) use self::tests::StopOnDrop;
+pub(crate) use self::tests::{StopOnDrop, verify_all};
 pub use self::watched::{DamageLatch, Watched};
 pub use damage::is_panic_contained;
 pub use files::{move_aside, remove_moved_aside};
@@ -230,13 +228,6 @@ pub trait Engine: Send + Sync + fmt::Debug + 'static {
     /// Verifies the checksums of a replica's files, reading past all caches. Each step blocks briefly.
     fn verify(&self, _replica: ReplicaId) -> Verification {
         Box::new(std::iter::empty())
-    }
-
-    /// [`Self::verify`] for replicas that each have one space.
-    #[cfg(test)]
-    fn verify_all(&self) -> Verification {
-        let steps: Vec<_> = self.spaces().unwrap().iter().map(|id| self.verify(id.replica)).collect();
-        Box::new(steps.into_iter().flatten())
     }
 
     /// The spaces that the engine knows to be damaged, although no call on them may have failed. Does not block.

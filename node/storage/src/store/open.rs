@@ -29,19 +29,6 @@ pub fn open_engine(
     dir: &Path,
     cache_bytes: u64,
     spaces_expected: usize,
-) -> Result<Arc<dyn Engine>, StoreError> {
-    open_sized_engine(kind, dir, cache_bytes, spaces_expected, FjallSizes::STANDARD)
-}
-
-/// [`open_engine`], with other sizes for fjall than the standard ones.
-///
-/// # Errors
-/// As [`open_engine`].
-pub fn open_sized_engine(
-    kind: EngineKind,
-    dir: &Path,
-    cache_bytes: u64,
-    spaces_expected: usize,
     sizes: FjallSizes,
 ) -> Result<Arc<dyn Engine>, StoreError> {
     create_dir(dir)?;
@@ -57,7 +44,7 @@ pub fn open_sized_engine(
         let open = || -> Result<Arc<dyn Engine>, StoreError> {
             Ok(match kind {
                 EngineKind::Sled => Arc::new(SledEngine::open(dir, cache_bytes, spaces_expected)?),
-                EngineKind::Fjall => Arc::new(FjallEngine::open_sized(dir, cache_bytes, sizes)?),
+                EngineKind::Fjall => Arc::new(FjallEngine::open(dir, cache_bytes, sizes)?),
             })
         };
         unsynced::mark_on_failure(dir, open())

@@ -19,9 +19,10 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::{
-    Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Sorted, Space, SpaceId, StoreError, open_engine,
+    Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Sorted, Space, SpaceId, StoreError, Verification,
+    open_engine,
 };
-use crate::config::EngineKind;
+use crate::config::{EngineKind, FjallSizes};
 
 const CACHE_BYTES: u64 = 64 << 20;
 /// Small enough that layers are constantly sealed and written.
@@ -83,6 +84,12 @@ impl Fixture {
     }
 }
 
+/// Verifies every replica. Each must have one space.
+pub(crate) fn verify_all(engine: &dyn Engine) -> Verification {
+    let steps: Vec<_> = engine.spaces().unwrap().iter().map(|id| engine.verify(id.replica)).collect();
+    Box::new(steps.into_iter().flatten())
+}
+
 /// Tells threads to stop when it is dropped, even by a panic. A scope would otherwise wait for them forever.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
@@ -93,7 +100,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn open(kind: EngineKind, dir: &Path) -> Result<Arc<dyn Engine>, StoreError> {
-    open_engine(kind, dir, CACHE_BYTES, 4)
+    open_engine(kind, dir, CACHE_BYTES, 4, FjallSizes::STANDARD)
 }
 
 pub(crate) fn id(replica: u64, generation: u64) -> SpaceId {

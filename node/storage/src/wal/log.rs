@@ -31,7 +31,7 @@ const PAGE_BYTES: u32 = 4096;
 /// Called when the log can no longer keep I1: a flush failed or hung.
 pub type OnFatal = Arc<dyn Fn(&str) + Send + Sync>;
 /// Makes a file's bytes durable.
-pub(super) type SyncFile = Arc<dyn Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync>;
+pub type SyncFile = Arc<dyn Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync>;
 
 /// Returns how long the writer waits for more submissions before it writes; see [`Driver::Task`].
 pub type WriterPause = Arc<dyn Fn() -> Duration + Send + Sync>;
@@ -62,7 +62,8 @@ pub struct Options {
     pub driver: Driver,
     /// Without one, lost segments are not restored.
     pub keeper: Option<Arc<Keeper>>,
-    pub(super) sync: SyncFile,
+    /// `fdatasync`, unless a test blocks or fails it.
+    pub sync: SyncFile,
     /// Salt of a new log; random when `None`.
     pub(super) salt: Option<u64>,
 }
@@ -79,17 +80,6 @@ impl From<&LogConfig> for Options {
             sync: Arc::new(std::fs::File::sync_data),
             salt: None,
         }
-    }
-}
-
-#[cfg(any(test, feature = "testing"))]
-impl Options {
-    /// Replaces `fdatasync` with `sync`, so that a test can block or fail it.
-    pub fn with_sync(
-        self,
-        sync: impl Fn(&std::fs::File) -> std::io::Result<()> + Send + Sync + 'static,
-    ) -> Self {
-        Self { sync: Arc::new(sync), ..self }
     }
 }
 
@@ -249,15 +239,7 @@ impl Wal {
     /// # Errors
     /// [`WalError::Damaged`], with the file and offset, if corruption before the tail cannot be attributed to
     /// individual replicas. Nothing on disk is changed in that case. Otherwise [`WalError::Io`].
-    pub fn open(dir: &Path, config: &LogConfig) -> Result<(Self, Recovered), WalError> {
-        Self::open_with(dir, Options::from(config))
-    }
-
-    /// Like [`Self::open`], with explicit options.
-    ///
-    /// # Errors
-    /// As [`Self::open`].
-    pub fn open_with(dir: &Path, options: Options) -> Result<(Self, Recovered), WalError> {
+    pub fn open(dir: &Path, options: Options) -> Result<(Self, Recovered), WalError> {
         let state = recover::recover(dir, &options)?;
         let groups = state.groups.into_iter().map(|group| (group.replica, Arc::new(group))).collect();
         let shared = Arc::new(Shared {

@@ -28,7 +28,7 @@ fn options(segment_bytes: u64) -> Options {
 }
 
 fn open(dir: &Path, segment_bytes: u64) -> (Wal, Recovered) {
-    Wal::open_with(dir, options(segment_bytes)).unwrap()
+    Wal::open(dir, options(segment_bytes)).unwrap()
 }
 
 fn answer() -> (Done, Answer) {

@@ -122,15 +122,6 @@ pub fn after(prefix: &[u8]) -> Vec<u8> {
     vec![u8::MAX]
 }
 
-/// The document's row in an index without an array field; `None` if all of the fields are missing or null,
-/// unless the index keeps nulls.
-///
-/// # Errors
-/// [`BadValue`].
-pub fn row(index: &wire::IndexInfo, document: Source<'_>) -> Result<Option<Row>, BadValue> {
-    Ok(rows(index, document)?.pop().map(|placed| placed.row))
-}
-
 /// The document's rows in any index.
 ///
 /// # Errors
@@ -293,12 +284,6 @@ pub fn claim_key(index: &wire::IndexInfo, partition: &str, values: &[u8]) -> wir
     let value = id_of_values(values);
     let (id, sort) = if index.partition_scope { (partition.to_owned(), Some(value)) } else { (value, None) };
     wire::DocumentKey { collection: index.id, id, sort }
-}
-
-/// The key of the claim that `document` needs in a unique index without an array field, if any.
-pub fn claim_of(index: &wire::IndexInfo, document: Source<'_>) -> Option<wire::DocumentKey> {
-    let row = row(index, document).ok()?.filter(|row| row.complete)?;
-    Some(claim_key(index, document.id, &row.values))
 }
 
 /// The keys of the claims that a row needs: on its unique value, and its global row. `id` and `sort` are its document's.

@@ -184,12 +184,7 @@ pub fn validate_rules_for(rules: &wire::Rules, map: &ClusterMap, collection: u32
     })
 }
 
-/// The first rule, by name, that the document fails.
-pub fn failed_by<'r>(rules: &'r wire::Rules, document: Source<'_>) -> Option<&'r str> {
-    failed_within(rules, document, &Work::unlimited()).map(|(name, _)| name)
-}
-
-/// The same, as part of `work`. It also explains a path, if that is the cause.
+/// The first rule, by name, that the document fails. It also explains a path, if that is the cause.
 pub fn failed_within<'r>(
     rules: &'r wire::Rules,
     document: Source<'_>,
@@ -206,6 +201,10 @@ mod tests {
     use borough_proto::rest::http_api::{IndexDefinition, IndexField};
 
     use super::*;
+
+    fn failed_by<'r>(rules: &'r wire::Rules, document: Source<'_>) -> Option<&'r str> {
+        failed_within(rules, document, &Work::unlimited()).map(|(name, _)| name)
+    }
     use crate::index::definition::{define_index, doubt_of};
     use crate::index::row::{claims_of, rows};
 

@@ -5,14 +5,12 @@ use crate::data::field_path;
 use crate::wire;
 
 impl wire::IndexInfo {
-    /// Whether it needs no more than data format 2.
+    /// Whether it needs no more than data format 2: it is local, and has no array, descending, timestamp or words field.
     pub fn is_plain(&self) -> bool {
-        !self.global && self.has_plain_fields()
-    }
-
-    /// Whether it has no array, descending, timestamp or words field.
-    pub fn has_plain_fields(&self) -> bool {
-        !self.has_times() && !self.has_many_rows() && !self.fields.iter().any(|field| field.descending)
+        !self.global
+            && !self.has_times()
+            && !self.has_many_rows()
+            && !self.fields.iter().any(|field| field.descending)
     }
 
     /// Whether it is a word index.

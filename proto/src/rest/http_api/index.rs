@@ -259,28 +259,13 @@ impl FromIterator<Index> for IndexList {
 }
 
 /// The response of `GET /v1/{collection}:count`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct Count {
-    pub count: u64,
-}
-
-/// The response of `GET /v1/{collection}:count`.
-// `Count` cannot have the warnings, because it is `Copy`.
 #[derive(Debug, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Count))]
-pub struct CountReply {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Count {
     pub count: u64,
     /// Likely mistakes in the request, each with the right spelling.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
-}
-
-impl From<u64> for Count {
-    fn from(count: u64) -> Self {
-        Self { count }
-    }
 }
 
 impl From<FieldKind> for FieldType {

@@ -43,7 +43,7 @@ pub(super) enum Got {
 pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[Param::View, Param::Full])?;
     let request: BatchGetBody = call.json(body, BATCH_BYTES_MAX).await?;
-    check_count("ids", request.ids.len())?;
+    check_count("ids", request.ids.len(), BATCH_ITEMS_MAX)?;
     let mut wanted = Vec::with_capacity(request.ids.len());
     for (position, KeyBody(key)) in request.ids.into_iter().enumerate() {
         let (id, sort) = match key {
@@ -72,7 +72,7 @@ pub async fn batch_get(call: &Call<'_>, body: &mut Body, info: &CollectionInfo) 
 pub async fn across_collections(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     let query = Query::parse(call.head.uri.query(), &[])?;
     let request: BatchGetKeysBody = call.json(body, BATCH_BYTES_MAX).await?;
-    check_count("keys", request.keys.len())?;
+    check_count("keys", request.keys.len(), BATCH_ITEMS_MAX)?;
     let at = |position: usize, refusal: Refusal| {
         let place = format!("keys[{position}]");
         refusal.detail(&place).within(&place)
@@ -239,11 +239,7 @@ pub fn put_problem(out: &mut BytesMut, problem: &Problem) {
 ///
 /// # Errors
 /// 400 naming the field and the limit.
-pub fn check_count(field: &'static str, count: usize) -> Result<(), Refusal> {
-    check_count_within(field, count, BATCH_ITEMS_MAX)
-}
-
-pub fn check_count_within(field: &'static str, count: usize, limit: usize) -> Result<(), Refusal> {
+pub fn check_count(field: &'static str, count: usize, limit: usize) -> Result<(), Refusal> {
     if (1..=limit).contains(&count) {
         return Ok(());
     }

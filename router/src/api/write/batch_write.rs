@@ -4,7 +4,7 @@ use axum::body::Body;
 use axum::response::Response;
 use borough_net::load::costly::check_request;
 use borough_proto::data::document::etag;
-use borough_proto::limits::BATCH_BYTES_MAX;
+use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::rest::error::ProblemType;
 use borough_proto::rest::http_api::BatchWriteRequest;
 use borough_proto::wire::CollectionInfo;
@@ -35,7 +35,7 @@ pub async fn batch_write(
     let body = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
     let request: BatchWriteRequest = call.parse(&body).await?;
     let key = call.key()?;
-    check_count("writes", request.writes.len())?;
+    check_count("writes", request.writes.len(), BATCH_ITEMS_MAX)?;
     let map = call.map().await?;
     for (position, write) in request.writes.iter().enumerate() {
         let (kind, id, _) = write.outline();

@@ -65,7 +65,7 @@ pub async fn delete_all(
             Scope::Known
         }
     };
-    let (shard, mut unit) = delete_all::unit_with(&map, scope, id, call.key()?.as_ref(), request)?;
+    let (shard, mut unit) = delete_all::unit(&map, scope, id, call.key()?.as_ref(), request)?;
     cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
     let mut trace = call.trace();

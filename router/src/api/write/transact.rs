@@ -16,7 +16,7 @@ use http::{HeaderValue, StatusCode};
 use super::batch_write::render;
 use super::{cascades, own_id};
 use crate::api::call::{Call, shard_of};
-use crate::api::read::batch_get::check_count_within;
+use crate::api::read::batch_get::check_count;
 use crate::api::read::snapshot;
 use crate::auth::Right;
 use crate::http::answer::json;
@@ -80,7 +80,7 @@ fn committed(items: &[Item]) -> Response {
 
 /// The request's operations, each with a valid `id`.
 fn operations(request: TransactRequest, partition: Option<&str>) -> Result<Vec<TransactionOp>, Refusal> {
-    check_count_within("ops", request.ops.len(), TRANSACTION_OPS_MAX)?;
+    check_count("ops", request.ops.len(), TRANSACTION_OPS_MAX)?;
     let mut ops: Vec<_> = request.ops.into_iter().map(|Object(op)| op).collect();
     resolve_ids(&mut ops, partition)?;
     Ok(ops)

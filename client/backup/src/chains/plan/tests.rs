@@ -107,7 +107,7 @@ impl Backup {
     }
 
     async fn plan(&self, time_ms: u64) -> Plan {
-        Plan::at(&self.storage, Point::Moment(time_ms), u64::MAX / 2).await.unwrap()
+        Plan::at(&self.storage, Point::Moment(time_ms), u64::MAX / 2, None).await.unwrap()
     }
 
     async fn settled(
@@ -189,7 +189,7 @@ async fn an_increment_stores_only_the_changes_and_any_cut_can_be_read_alone() {
         }
     }
     assert_eq!(large, [201]);
-    let plan = Plan::at(&backup.storage, Point::Latest, 0).await.unwrap();
+    let plan = Plan::at(&backup.storage, Point::Latest, 0, None).await.unwrap();
     assert_eq!((shown(&plan.cut), plan.cut.collections.len()), (shown(&backup.last), 50));
 
     let base = backup.chain.cut_file(201);

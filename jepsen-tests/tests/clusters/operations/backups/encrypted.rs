@@ -6,7 +6,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use borough_backup::format::data::{decompress, parse};
-use borough_backup::format::{decode_json, encode_json};
+use borough_backup::format::{VERSION, decode_json, encode_json};
 use borough_backup::{BackupOptions, Event, Phase, Storage, StorageOptions, Worker, connect};
 use jepsen_tests::check_eq;
 use jepsen_tests::cluster::{Cluster, HEAL_LIMIT};
@@ -101,7 +101,7 @@ async fn interrupt(cluster: &Cluster, folder: &Path, public: &str) -> Result<()>
 fn skip_ahead(file: &Path, field: &str) -> Result<()> {
     let mut content: Value = decode_json(field, &fs::read(file)?)?;
     content[field] = json!([[u64::MAX, 1_u64 << 40]]);
-    Ok(fs::write(file, encode_json(&content)?)?)
+    Ok(fs::write(file, encode_json(VERSION, &content)?)?)
 }
 
 fn pin(printed: &str) -> Result<&str> {
@@ -166,7 +166,7 @@ pub async fn keys(source: &Cluster, target: &Cluster) -> Result<()> {
     let file = newest().await?.0;
     let mut head: Value = decode_json("head", &fs::read(&file)?)?;
     head["keys"] = json!([]);
-    fs::write(&file, encode_json(&head)?)?;
+    fs::write(&file, encode_json(VERSION, &head)?)?;
     from.fails("backup run --to @", "no key was given").await?;
     fs::remove_file(file)?;
     from.fails("backup run --to @", "no key was given").await.map(drop)

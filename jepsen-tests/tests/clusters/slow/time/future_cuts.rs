@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use borough_backup::format::{decode_json, encode_json};
+use borough_backup::format::{VERSION, decode_json, encode_json};
 use borough_proto::cluster::token::now_ms;
 use borough_proto::rest::http_api::parse_time;
 use jepsen_tests::check_eq;
@@ -54,7 +54,7 @@ fn date_in_the_future(chain: &Path) -> Result<()> {
     let mut cut: Value = decode_json("cut", &fs::read(&file)?)?;
     cut.as_object_mut().and_then(|cut| cut.remove("timesAhead")).context("no times")?;
     cut["timeMs"] = (now_ms() + YEAR_MS).into();
-    Ok(fs::write(file, encode_json(&cut)?)?)
+    Ok(fs::write(file, encode_json(VERSION, &cut)?)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -8,6 +8,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::config::EngineKind::{Fjall, Sled};
+use crate::config::FjallSizes;
 use crate::store::tests::{batch, bytes, content, id, noise, put, removal};
 use crate::store::{Batch, DamageLatch, KeyRange, MemoryEngine, Scan, is_converted, kind_in, open_engine};
 
@@ -115,7 +116,7 @@ impl Rig {
         self.changes_left.store(usize::MAX, Ordering::Relaxed);
         let path = self.path();
         self.engine = match self.memory.clone() {
-            None => open_engine(self.first, &path, 8 << 20, 1).unwrap().convertible(),
+            None => open_engine(self.first, &path, 8 << 20, 1, FjallSizes::STANDARD).unwrap().convertible(),
             Some([sled, fjall]) => {
                 sled.crash(kept);
                 fjall.crash(kept);
@@ -364,12 +365,15 @@ fn only_a_converted_directory_opens_as_another_engine_than_was_asked_for() {
 fn a_directory_without_spaces_adopts_an_engine_for_good() {
     let dir = tempfile::tempdir().unwrap();
     let (path, keeper) = (dir.path().join("engine"), Keeper::lock(dir.path()).unwrap());
-    let engine = open_engine(Sled, &path, 8 << 20, 1).unwrap().convertible().unwrap();
+    let engine = open_engine(Sled, &path, 8 << 20, 1, FjallSizes::STANDARD).unwrap().convertible().unwrap();
     engine.adopt(Fjall, &keeper).unwrap();
     let space = engine.open_space(id(1, 0)).unwrap();
     space.apply(batch([put("a", "1")])).and_then(|()| space.flush()).unwrap();
     drop((space, engine));
-    assert!(matches!(open_engine(Sled, &path, 8 << 20, 1), Err(StoreError::Engine { .. })));
-    let plain = crate::store::FjallEngine::open(&path, 8 << 20).unwrap();
+    assert!(matches!(
+        open_engine(Sled, &path, 8 << 20, 1, FjallSizes::STANDARD),
+        Err(StoreError::Engine { .. })
+    ));
+    let plain = crate::store::FjallEngine::open(&path, 8 << 20, FjallSizes::STANDARD).unwrap();
     assert_eq!(plain.open_space(id(1, 0)).unwrap().get(b"a").unwrap(), Some(bytes("1")));
 }

@@ -7,10 +7,11 @@ use std::time::{Duration, Instant};
 use super::*;
 use crate::store::tests::damage::flip;
 use crate::store::tests::{batch, content, id, noise, put, removal, sorted};
+use crate::store::verify_all;
 
 fn open(dir: &Path) -> FjallEngine {
     // Without a cache, which would hide damage.
-    FjallEngine::open(dir, 0).unwrap()
+    FjallEngine::open(dir, 0, FjallSizes::STANDARD).unwrap()
 }
 
 const SMALL: FjallSizes = FjallSizes {
@@ -84,7 +85,7 @@ fn shrinking_needs_room_for_only_one_table() {
     let engine = open(dir.path());
     let found = content(&*engine.open_space(id(1, 0)).unwrap()).unwrap();
     assert!(found.into_values().eq((0..3600).filter(is_kept).map(|n| noise(n, 3000))));
-    assert!(engine.verify_all().all(|step| step.is_ok()));
+    assert!(verify_all(&engine).all(|step| step.is_ok()));
 }
 
 #[test]
@@ -100,7 +101,7 @@ fn ingested_tables_are_compressed_and_not_rewritten() {
     }
     assert!(tree(&engine, 1).table_bytes() < 500_000, "{}", tree(&engine, 1).table_bytes());
     assert_eq!(content(&*space).unwrap().len(), 2000);
-    assert!(engine.verify_all().all(|step| step.is_ok()));
+    assert!(verify_all(&engine).all(|step| step.is_ok()));
 }
 
 #[test]
@@ -170,7 +171,7 @@ fn a_tree_that_is_mostly_tombstones_is_rewritten() {
 #[test]
 fn the_memtables_of_all_replicas_have_one_limit() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, value) = (FjallEngine::open_sized(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
+    let (engine, value) = (FjallEngine::open(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
     // None reaches the size at which it would be flushed alone.
     for number in 0..40 {
         let space = engine.open_space(id(1 + number % 10, 0)).unwrap();
@@ -186,7 +187,7 @@ fn the_memtables_of_all_replicas_have_one_limit() {
 #[test]
 fn a_batch_larger_than_a_memtable_does_not_join_one() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, value) = (FjallEngine::open_sized(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
+    let (engine, value) = (FjallEngine::open(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
     let (space, tree) = (engine.open_space(id(1, 0)).unwrap(), tree(&engine, 1));
     // This keeps the pool's threads from flushing.
     let _flushing = tree.flushing.lock();
@@ -201,7 +202,7 @@ fn memtables_that_the_disk_could_not_take_have_the_standard_size() {
     let dir = tempfile::tempdir().unwrap();
     let huge = 1 << 60;
     let sizes = FjallSizes { memtable_bytes: huge, memtables_bytes: huge, held_bytes_max: huge, ..SMALL };
-    let engine = FjallEngine::open_sized(dir.path(), 0, sizes).unwrap();
+    let engine = FjallEngine::open(dir.path(), 0, sizes).unwrap();
     let (space, value) = (engine.open_space(id(1, 0)).unwrap(), noise(0, 1 << 20));
     (0..33).for_each(|number| space.apply(batch([put(key(number), &value)])).unwrap());
     until("the memtable to be flushed", || tree(&engine, 1).table_bytes() > 0);

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::{Fixture, Kind, batch, content, id, noise, open, put};
 use crate::config::EngineKind;
-use crate::store::{StoreError, open_damaged_sled};
+use crate::store::{StoreError, open_damaged_sled, verify_all};
 
 /// Fills a space with small and large values over several flushes and restarts, and returns its contents.
 fn filled(fixture: &mut Fixture) -> BTreeMap<Bytes, Bytes> {
@@ -196,7 +196,7 @@ fn damaged_while_open(kind: Kind) -> Fixture {
         space.flush().unwrap();
     }
     assert_eq!(content(&*fixture.engine().open_space(id(2, 0)).unwrap()).unwrap().len(), 200);
-    let bytes: usize = fixture.engine().verify_all().map(Result::unwrap).sum();
+    let bytes: usize = verify_all(fixture.engine()).map(Result::unwrap).sum();
     assert!(bytes > 3 * 200 * 3000, "{kind:?}: only {bytes} bytes were verified");
     flip(fixture.dir.path(), &value(2, 100));
     fixture
@@ -206,7 +206,7 @@ fn damaged_while_open(kind: Kind) -> Fixture {
 fn verification_reads_past_the_cache_and_names_the_space() {
     for kind in [Kind::Disk(EngineKind::Sled), Kind::Disk(EngineKind::Fjall)] {
         let fixture = damaged_while_open(kind);
-        let found: Vec<_> = fixture.engine().verify_all().filter_map(Result::err).collect();
+        let found: Vec<_> = verify_all(fixture.engine()).filter_map(Result::err).collect();
         assert!(
             matches!(found[..], [(space, StoreError::Damaged { .. })] if space == id(2, 0)),
             "{kind:?}: {found:?}"
@@ -240,7 +240,7 @@ fn verification_finds_nothing_during_writes_and_after_restarts() {
                     }
                 });
                 while !writer.is_finished() {
-                    fixture.engine().verify_all().collect::<Result<Vec<_>, _>>().unwrap();
+                    verify_all(fixture.engine()).collect::<Result<Vec<_>, _>>().unwrap();
                 }
             });
             drop(space);
@@ -268,11 +268,11 @@ fn verification_of_sled_finds_a_zeroed_sector_anywhere_in_a_segment() {
         let at = oldest + from;
         file.write_all_at(&vec![0; bytes], at as u64).unwrap();
         assert!(
-            fixture.engine().verify_all().any(|step| step.is_err_and(|(_, error)| error.is_damage())),
+            verify_all(fixture.engine()).any(|step| step.is_err_and(|(_, error)| error.is_damage())),
             "{from}"
         );
         file.write_all_at(&whole[at..at + bytes], at as u64).unwrap();
-        assert!(fixture.engine().verify_all().all(|step| step.is_ok()));
+        assert!(verify_all(fixture.engine()).all(|step| step.is_ok()));
     }
 }
 

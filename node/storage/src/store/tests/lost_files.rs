@@ -81,7 +81,10 @@ fn no_key_is_lost_whichever_file_is_deleted_or_replaced() {
             }
             println!("{kind:?}: {}, replaced: {replaces}", path.display());
             running.write("before it is noticed");
-            assert!(running.engine.verify_all().all(|step| step.is_ok()), "the scrub sets nothing aside");
+            assert!(
+                running.engine.verify(id(1, 0).replica).all(|step| step.is_ok()),
+                "the scrub sets nothing aside"
+            );
             running.restore();
             running.write("afterwards");
             drop(running);

@@ -54,7 +54,7 @@ impl Left {
             fs::remove_file(entry.unwrap().path()).unwrap();
         }
         fs::write(&self.segment, bytes).unwrap();
-        let (wal, recovered) = Wal::open_with(self.dir.path(), options(SEGMENT_BYTES))?;
+        let (wal, recovered) = Wal::open(self.dir.path(), options(SEGMENT_BYTES))?;
         let read = |replica| wal.group(ReplicaId(replica))?.read(0..u64::MAX, u64::MAX);
         let counts = [1, 2].map(|replica| match read(replica) {
             Ok(records) => records.len(),
@@ -204,12 +204,12 @@ fn a_missing_or_foreign_segment_is_refused_by_name() {
     for victim in 0..3 {
         let (dir, paths) = several_segments();
         fs::remove_file(&paths[victim]).unwrap();
-        let error = Wal::open_with(dir.path(), options(SEGMENT_BYTES)).unwrap_err();
+        let error = Wal::open(dir.path(), options(SEGMENT_BYTES)).unwrap_err();
         assert_eq!(damage_of(error).path, paths[victim]);
     }
     let (dir, paths) = several_segments();
     fs::copy(&paths[0], &paths[1]).unwrap();
-    let error = Wal::open_with(dir.path(), options(SEGMENT_BYTES)).unwrap_err();
+    let error = Wal::open(dir.path(), options(SEGMENT_BYTES)).unwrap_err();
     assert_eq!(damage_of(error).path, paths[1]);
 }
 
@@ -222,7 +222,7 @@ fn corruption_at_the_end_of_an_earlier_segment_is_not_a_torn_tail() {
     let end = header.previous_end as usize;
     bytes[end - 272..].fill(0);
     fs::write(&paths[1], &bytes).unwrap();
-    let damage = damage_of(Wal::open_with(dir.path(), options(SEGMENT_BYTES)).unwrap_err());
+    let damage = damage_of(Wal::open(dir.path(), options(SEGMENT_BYTES)).unwrap_err());
     assert_eq!((damage.path, damage.offset), (paths[1].clone(), end as u64 - 272));
 }
 
@@ -260,7 +260,7 @@ fn a_damaged_payload_costs_only_its_record() {
 #[test]
 fn a_damaged_header_found_while_running_stops_the_replica_and_frees_its_space() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _) = Wal::open_with(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
     let (hit, busy) = (wal.group(ReplicaId(1)).unwrap(), wal.group(ReplicaId(2)).unwrap());
     append(&hit, 1, 1, "to be damaged");
     let path = last_segment(dir.path());

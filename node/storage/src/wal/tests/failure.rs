@@ -28,7 +28,7 @@ fn a_failed_flush_is_fatal_and_never_retried() {
     let dir = tempfile::tempdir().unwrap();
     let (options, fault) = faulty(|_| Err(io::Error::other("EIO")));
     let options = Options { flush_deadline: Duration::from_secs(60), ..options };
-    let (wal, _) = Wal::open_with(dir.path(), options).unwrap();
+    let (wal, _) = Wal::open(dir.path(), options).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     append(&log, 1, 1, "a");
     fault.armed.store(true, Ordering::SeqCst);
@@ -50,7 +50,7 @@ fn a_hanging_flush_is_fatal_after_its_deadline_and_never_acknowledged() {
         released.recv().unwrap();
         file.sync_data()
     });
-    let (wal, _) = Wal::open_with(dir.path(), options).unwrap();
+    let (wal, _) = Wal::open(dir.path(), options).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     fault.armed.store(true, Ordering::SeqCst);
     let (done, answer) = answer();

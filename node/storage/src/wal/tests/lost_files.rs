@@ -10,7 +10,7 @@ const SEGMENT_BYTES: u64 = 8192;
 
 fn open_kept(dir: &DataDir) -> (Wal, GroupLog) {
     let options = Options { keeper: Some(Arc::clone(dir.keeper())), ..options(SEGMENT_BYTES) };
-    let (wal, _) = Wal::open_with(&dir.path().join("log"), options).unwrap();
+    let (wal, _) = Wal::open(&dir.path().join("log"), options).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     (wal, log)
 }

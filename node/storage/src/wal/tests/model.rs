@@ -77,7 +77,7 @@ fn small_cache() -> Options {
 impl Run {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let (wal, _) = Wal::open_with(dir.path(), small_cache()).unwrap();
+        let (wal, _) = Wal::open(dir.path(), small_cache()).unwrap();
         Self { dir, wal, models: BTreeMap::new() }
     }
 
@@ -159,7 +159,7 @@ impl Run {
     }
 
     fn reopen(&mut self) {
-        let (wal, recovered) = Wal::open_with(self.dir.path(), small_cache()).unwrap();
+        let (wal, recovered) = Wal::open(self.dir.path(), small_cache()).unwrap();
         assert_eq!(recovered.damaged, []);
         let records: usize = self.models.values().map(|model| model.records.len()).sum();
         assert_eq!(recovered.records, records as u64);

@@ -51,7 +51,7 @@ fn a_record_is_readable_before_it_is_durable_and_answered_only_after_the_flush()
         }
         file.sync_data()
     };
-    let (wal, _) = Wal::open_with(dir.path(), Options { sync: Arc::new(sync), ..options(1 << 16) }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { sync: Arc::new(sync), ..options(1 << 16) }).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     armed.store(true, Ordering::SeqCst);
     let (done, answer) = answer();
@@ -120,7 +120,7 @@ fn a_full_queue_makes_submitters_wait_and_nobody_is_stuck() {
     };
     // Keep the watchdog from firing on the blocked flush.
     let patient = Options { flush_deadline: Duration::from_secs(600), ..options(1 << 20) };
-    let (wal, _) = Wal::open_with(dir.path(), Options { sync: Arc::new(sync), ..patient }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { sync: Arc::new(sync), ..patient }).unwrap();
     armed.store(true, Ordering::SeqCst);
     let (done, first) = answer();
     wal.group(ReplicaId(9)).unwrap().append(vec![record(1, 1, "a")], done);

@@ -87,7 +87,7 @@ fn recovered(image: &Image) -> (Model, bool) {
         std::fs::write(dir.path().join(path.file_name().unwrap()), bytes).unwrap();
     }
     let options = Options { sync: Arc::new(|_| Ok(())), ..options(SEGMENT_BYTES) };
-    let (wal, recovered) = Wal::open_with(dir.path(), options).unwrap();
+    let (wal, recovered) = Wal::open(dir.path(), options).unwrap();
     assert_eq!(recovered.damaged, []);
     let mut model = Model::new();
     for replica in wal.groups() {
@@ -145,7 +145,7 @@ fn after_power_loss_the_log_is_a_prefix_with_every_acknowledged_record() {
         *disk.dir.lock() = dir.path().to_owned();
         let hook = Arc::clone(&disk);
         let sync = Arc::new(move |file: &File| hook.flush(file));
-        let (wal, _) = Wal::open_with(dir.path(), Options { sync, ..options(SEGMENT_BYTES) }).unwrap();
+        let (wal, _) = Wal::open(dir.path(), Options { sync, ..options(SEGMENT_BYTES) }).unwrap();
         let mut model = Model::new();
         let mut history = vec![model.clone()];
         for (number, step) in steps.into_iter().enumerate() {

@@ -184,7 +184,7 @@ fn truncated_records_stay_truncated_after_their_segment_is_freed() {
 #[test]
 fn a_record_larger_than_a_segment_is_kept() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _) = Wal::open_with(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     for index in 1..=4 {
         append(&log, index, 1, vec![index as u8; 50_000]);
@@ -205,7 +205,7 @@ fn a_record_larger_than_a_segment_is_kept() {
 #[test]
 fn readers_see_right_records_while_segments_are_freed_under_them() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _) = Wal::open_with(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { cache_bytes: 0, ..options(SEGMENT_BYTES) }).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     let stop = std::sync::atomic::AtomicBool::new(false);
     std::thread::scope(|scope| {
@@ -235,7 +235,7 @@ fn readers_see_right_records_while_segments_are_freed_under_them() {
 #[test]
 fn the_cache_keeps_within_its_bound_and_prefers_the_recent() {
     let dir = tempfile::tempdir().unwrap();
-    let (wal, _) = Wal::open_with(dir.path(), Options { cache_bytes: 10_000, ..options(1 << 20) }).unwrap();
+    let (wal, _) = Wal::open(dir.path(), Options { cache_bytes: 10_000, ..options(1 << 20) }).unwrap();
     let log = wal.group(ReplicaId(1)).unwrap();
     for index in 1..=500 {
         append(&log, index, 1, vec![1; 136]);

@@ -128,13 +128,9 @@ impl BackupClient {
         Ok(reply.history.map(|history| history.changes))
     }
 
-    /// The documents and idempotency records of a hash range, while they change.
-    pub fn pages(&self, hashes: RangeInclusive<u64>) -> Records {
-        self.pages_from(hashes, Vec::new())
-    }
-
-    /// Continues at a [`Records::cursor`], with whose hash the range must start.
-    pub fn pages_from(&self, hashes: RangeInclusive<u64>, cursor: Vec<u8>) -> Records {
+    /// The documents and idempotency records of a hash range, while they change. `cursor` is empty, or a
+    /// [`Records::cursor`] with whose hash the range starts.
+    pub fn pages(&self, hashes: RangeInclusive<u64>, cursor: Vec<u8>) -> Records {
         let (part_last, key) = match cursor.split_first_chunk() {
             Some((last, key)) => (u64::from_be_bytes(*last), key.to_vec()),
             None => (u64::MAX, Vec::new()),

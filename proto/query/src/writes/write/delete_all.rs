@@ -30,19 +30,6 @@ pub fn unit(
     scope: Scope<'_>,
     id: &str,
     key: Option<&Key>,
-) -> Result<(ShardId, wire::Unit), Problem> {
-    unit_with(map, scope, id, key, DeleteAllRequest::default())
-}
-
-/// The same for a request with options.
-///
-/// # Errors
-/// Those of [`unit()`].
-pub fn unit_with(
-    map: &ClusterMap,
-    scope: Scope<'_>,
-    id: &str,
-    key: Option<&Key>,
     DeleteAllRequest { erase }: DeleteAllRequest,
 ) -> Result<(ShardId, wire::Unit), Problem> {
     let mut all = wire::DeleteAll { include_new: matches!(scope, Scope::All), erase, ..Default::default() };

@@ -176,7 +176,7 @@ impl Watcher {
 fn resume(token: &str, subject: &Subject, range: HashRange, cluster: u64) -> Result<Cursor, Refusal> {
     let (own, of_collection) = (subject.fingerprint(range), matches!(subject, Subject::Collection(_)));
     let wider = slices::around(range).take_while(|_| of_collection).map(|wider| subject.fingerprint(wider));
-    let decoded = Cursor::decode_any(token, std::iter::once(own).chain(wider));
+    let decoded = Cursor::decode(token, std::iter::once(own).chain(wider));
     match decoded.filter(|(cursor, _)| cursor.collection.is_some() == of_collection) {
         Some((mut cursor, query)) if cursor.cluster == cluster => {
             if query != own {
