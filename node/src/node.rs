@@ -161,6 +161,11 @@ impl Node {
         self.groups.group(GroupId::META)
     }
 
+    /// Whether this node leads the meta group, as far as it knows.
+    pub fn leads_meta(&self) -> bool {
+        self.meta().is_some_and(|meta| meta.is_leader())
+    }
+
     /// Sizes the page caches of the replicas that are opened from now on.
     pub fn share_engine_cache(&self, map: &ClusterMap) {
         self.disk.engine.share_cache(crate::base::cache_shares::of(map.wire(), self.node_id()));

@@ -16,7 +16,9 @@ use serde::{Deserialize, Serialize};
 mod key_location;
 mod security;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 pub(crate) use key_location::Location;
+
 use security::host_name;
 pub use security::{AnonymousConfig, CorsConfig, GrantConfig, JwtConfig, TlsConfig};
 
@@ -347,16 +349,7 @@ fn not_empty(list: &[String], (): &()) -> garde::Result {
 pub(crate) fn digest_of_hex(text: &str) -> Option<Digest> {
     let text = text.trim();
     let text = text.strip_suffix(" -").or_else(|| text.strip_suffix(" *-")).unwrap_or(text).trim_end();
-    let mut digest = Digest::default();
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    if pairs.len() != digest.len() {
-        return None;
-    }
-    for (byte, pair) in digest.iter_mut().zip(pairs) {
-        let [high, low] = pair.map(|digit| char::from(digit).to_digit(16));
-        *byte = u8::try_from(high? << 4 | low?).ok()?;
-    }
-    Some(digest)
+    HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
 fn digest(text: &str, (): &()) -> garde::Result {

@@ -35,6 +35,12 @@ pub fn confirm(question: &str) -> io::Result<bool> {
     Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
 }
 
+/// Like [`confirm`], but fails without a terminal. `remedy` names the flags that replace the answer.
+pub fn agreed(question: &str, remedy: &str) -> anyhow::Result<bool> {
+    anyhow::ensure!(io::stdin().is_terminal(), "cannot ask for confirmation without a terminal; {remedy}");
+    Ok(confirm(question)?)
+}
+
 /// A bordered table whose columns `numbers` are right-aligned.
 pub fn new_table(header: &[&str], numbers: std::ops::Range<usize>) -> Table {
     let mut table = Table::new();

@@ -523,6 +523,12 @@ impl Observed {
         self.latest(node).is_some_and(|report| report.lost.contains(&replica))
     }
 
+    /// Whether the replica is gone, because its node is down or has lost it.
+    pub fn is_gone(&self, replica: &wire::ReplicaInfo) -> bool {
+        let node = NodeId(replica.node);
+        self.health(node) == Health::Down || self.has_lost(node, replica.id)
+    }
+
     /// Whether the node reports damage in a replica. It is not lost while it serves as its group's only voter.
     pub fn is_damaged(&self, node: NodeId, replica: u64) -> bool {
         self.latest(node)

@@ -179,7 +179,7 @@ fn changes_count(
                 >= operation.previous_replicas.min(lookup.map.replication_factor) as usize;
     }
     observed.health(NodeId(step.from)) != Health::Down
-        && !info.replicas.iter().any(|replica| replica.node == step.from && steps::is_gone(replica, observed))
+        && !info.replicas.iter().any(|replica| replica.node == step.from && observed.is_gone(replica))
 }
 
 fn is_paused(catalog: &wire::Catalog, owner: Owner) -> bool {

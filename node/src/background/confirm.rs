@@ -31,7 +31,7 @@ pub async fn run(node: Arc<Node>) {
         loop {
             let map = node.map.get();
             if let Some(epoch) = map.wire().unconfirmed.last().map(|change| change.epoch)
-                && node.meta().is_some_and(|meta| meta.is_leader())
+                && node.leads_meta()
                 && ask_shards(&node, &map, epoch, &mut confirmed).await
             {
                 let command = wire::CatalogCommand { change: Some(Change::Confirmed(epoch)) };

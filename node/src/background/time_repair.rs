@@ -30,16 +30,12 @@ pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
         loop {
             sleep(POLL).await;
-            if leads(&node) {
+            if node.leads_meta() {
                 advance(&node).await;
             }
         }
     };
     node.stop.run_until_cancelled(Box::pin(rounds)).await;
-}
-
-fn leads(node: &Node) -> bool {
-    node.meta().is_some_and(|meta| meta.is_leader())
 }
 
 async fn advance(node: &Arc<Node>) {
@@ -64,7 +60,7 @@ async fn advance(node: &Arc<Node>) {
 
 /// A pause does not interrupt it, because erasures and purges wait for a shard that is half repaired.
 async fn repair(node: &Node, operation: &wire::Operation, shard: ShardId) {
-    while leads(node) {
+    while node.leads_meta() {
         let step = Kind::RepairTime(wire::RepairTime {
             operation: operation.id,
             time_ms: now_ms(),

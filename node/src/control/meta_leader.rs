@@ -36,6 +36,17 @@ pub enum Asked<T> {
     Elsewhere(Option<NodeId>),
 }
 
+impl<T> Asked<T> {
+    /// From a reply with these two fields.
+    pub fn of(not_leader: bool, leader_node: u64, reply: T) -> Self {
+        if not_leader {
+            Self::Elsewhere((leader_node != 0).then_some(NodeId(leader_node)))
+        } else {
+            Self::Done(reply)
+        }
+    }
+}
+
 /// Why the meta leader did not answer.
 #[derive(Debug, thiserror::Error)]
 pub enum MetaError {

@@ -16,7 +16,7 @@ pub(crate) async fn run(node: Arc<Node>) {
     let rounds = async {
         loop {
             tokio::time::sleep(CALL_EVERY).await;
-            if node.meta().is_some_and(|meta| meta.is_leader()) {
+            if node.leads_meta() {
                 call_all(&node).await;
             }
         }

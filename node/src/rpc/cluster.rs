@@ -8,7 +8,7 @@ use std::time::Duration;
 use borough_net::exchange::channel::USER_AGENT;
 use borough_net::exchange::fence::{Headers, is_from_node};
 use borough_proto::cluster::format;
-use borough_proto::{ClusterMap, NodeId, wire};
+use borough_proto::{ClusterMap, wire};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -215,11 +215,7 @@ impl wire::cluster_server::Cluster for ClusterService {
                     client.status(wire::StatusRequest { forwarded: true }).await.ok()?.into_inner()
                 }
             };
-            Some(if reply.not_leader {
-                Asked::Elsewhere((reply.leader_node != 0).then_some(NodeId(reply.leader_node)))
-            } else {
-                Asked::Done(reply)
-            })
+            Some(Asked::of(reply.not_leader, reply.leader_node, reply))
         })
         .await
         .map_err(|error| meta_status(&error))?;
@@ -271,11 +267,7 @@ impl wire::cluster_server::Cluster for ClusterService {
                     client.operate(request).await.ok()?.into_inner()
                 }
             };
-            Some(if reply.not_leader {
-                Asked::Elsewhere((reply.leader_node != 0).then_some(NodeId(reply.leader_node)))
-            } else {
-                Asked::Done(reply)
-            })
+            Some(Asked::of(reply.not_leader, reply.leader_node, reply))
         })
         .await
         .map_err(|error| meta_status(&error))?;
@@ -351,6 +343,7 @@ impl Watching {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::NodeId;
     use borough_proto::cluster::run::Lineage;
     use wire::cluster_server::Cluster as _;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_proto::{NodeId, wire};
+use borough_proto::wire;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
@@ -38,11 +38,7 @@ impl wire::revivals_server::Revivals for RevivalsService {
             } else {
                 node.peers.revivals_client(member).ok()?.revive(request.clone()).await.ok()?.into_inner()
             };
-            Some(if reply.not_leader {
-                Asked::Elsewhere((reply.leader_node != 0).then_some(NodeId(reply.leader_node)))
-            } else {
-                Asked::Done(reply)
-            })
+            Some(Asked::of(reply.not_leader, reply.leader_node, reply))
         });
         reply.await.map(Response::new).map_err(|error| meta_status(&error))
     }

@@ -151,7 +151,7 @@ impl<'a> Seed<'a> {
             self.elsewhere.insert(key.clone(), elsewhere.collect());
             self.replayed.insert(key);
         }
-        self.write(batch)
+        self.space.apply_and_drain(batch)
     }
 
     /// Completes the seed at the log index `index`, for the revival in `map`. Versions above `committed`
@@ -190,7 +190,7 @@ impl<'a> Seed<'a> {
                 apply.store_index(Index { info: info.clone(), defined_at: index, built, ..Index::default() });
             }
         }
-        self.write(apply.finish().batch)
+        self.space.apply_and_drain(apply.finish().batch)
     }
 
     /// This must follow the replay, whose preconditions name the old versions. Index rows have no versions.
@@ -210,7 +210,7 @@ impl<'a> Seed<'a> {
             }
             let Applied { batch, header, .. } = apply.finish();
             self.header = header;
-            self.write(batch)?;
+            self.space.apply_and_drain(batch)?;
         }
         Ok(())
     }
@@ -225,16 +225,10 @@ impl<'a> Seed<'a> {
                     found.map(|record| Ok((record?.0, None))).collect::<Result<Vec<_>, StoreError>>()?;
                 let Some((last, _)) = changes.last() else { break };
                 from = Bound::Excluded(last.clone());
-                self.write(Batch { changes })?;
+                self.space.apply_and_drain(Batch { changes })?;
             }
         }
         Ok(())
-    }
-
-    fn write(&self, batch: Batch) -> Result<(), StoreError> {
-        self.space.apply(batch)?;
-        // Nothing drains a space in the background before it is in use.
-        if self.space.drain_due() { self.space.drain().map(drop) } else { Ok(()) }
     }
 }
 

@@ -168,7 +168,7 @@ fn respond(call: &Call<'_>, sent: Sent, named: Named<'_>) -> Result<Response, Re
     let mut named = named;
     named.added = &added;
     let status = named.status(&reply, call.app.forwarder.watch().topology().map());
-    let mut result = status.map_err(Refusal::from).map(|status| {
+    let result = status.map_err(Refusal::from).map(|status| {
         let dropped = put.is_none() && !hidden && is_body_dropped(&reply);
         let document = match put {
             Some(put) => Some(present(named.id, named.sort, put.flags, &put.document)),
@@ -181,6 +181,10 @@ fn respond(call: &Call<'_>, sent: Sent, named: Named<'_>) -> Result<Response, Re
         }
         response
     });
+    traced(&trace, result)
+}
+
+fn traced(trace: &Trace, mut result: Result<Response, Refusal>) -> Result<Response, Refusal> {
     trace.write(match &mut result {
         Ok(response) => response.headers_mut(),
         Err(refusal) => refusal.headers_mut(),

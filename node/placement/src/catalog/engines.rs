@@ -5,7 +5,8 @@
 
 use borough_proto::wire::{self, NodeState, OperationKind, OperationState, StorageEngine};
 
-use super::{changed, operations, refuse};
+use super::operations::{self, is_active};
+use super::{changed, refuse};
 
 /// The value of [`wire::Conversion::node`] while the conversion is assigned to no node.
 const UNASSIGNED: u64 = 0;
@@ -26,10 +27,6 @@ pub fn active_conversion(catalog: &wire::Catalog) -> Option<ActiveConversion<'_>
 /// The active conversion, unless it is paused.
 pub(crate) fn running_conversion(catalog: &wire::Catalog) -> Option<ActiveConversion<'_>> {
     active_conversion(catalog).filter(|active| active.operation.state() == OperationState::Running)
-}
-
-fn is_active(operation: &wire::Operation) -> bool {
-    matches!(operation.state(), OperationState::Running | OperationState::Paused)
 }
 
 /// The nodes that have yet to convert, including those that have joined meanwhile.

@@ -28,6 +28,11 @@ pub fn is_open(operation: &wire::Operation) -> bool {
     matches!(operation.state(), OperationState::Running | OperationState::Paused | OperationState::Cancelling)
 }
 
+/// Whether the operation is open, and not being cancelled.
+pub(crate) fn is_active(operation: &wire::Operation) -> bool {
+    matches!(operation.state(), OperationState::Running | OperationState::Paused)
+}
+
 /// Whether the move has yet to end.
 pub fn is_unfinished(step: &wire::Move) -> bool {
     matches!(step.step(), MoveStep::Pending | MoveStep::Copying | MoveStep::Undoing)

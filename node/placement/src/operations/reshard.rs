@@ -125,12 +125,6 @@ pub(crate) fn copy_bytes<'a>(
     sources.into_iter().map(of_shard).fold(0, u64::saturating_add)
 }
 
-/// Whether a replica is gone for good, with its node or alone.
-pub fn is_lost(observed: &Observed, replica: &wire::ReplicaInfo) -> bool {
-    let node = NodeId(replica.node);
-    observed.health(node) == Health::Down || observed.has_lost(node, replica.id)
-}
-
 /// Fails if `target` has fewer working replicas than `source`, so that replacing it would cost fault tolerance.
 pub fn check_replicas(
     map: &wire::ClusterMap,
@@ -139,7 +133,7 @@ pub fn check_replicas(
     target: &wire::ShardInfo,
 ) -> Result<(), String> {
     let works =
-        |replica: &&wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && !is_lost(observed, replica);
+        |replica: &&wire::ReplicaInfo| replica.role() != ReplicaRole::Learner && !observed.is_gone(replica);
     let [before, after] = [source, target].map(|info| info.replicas.iter().filter(works).count());
     if after >= before.min(map.replication_factor as usize) {
         return Ok(());

@@ -6,7 +6,7 @@ use borough_proto::wire::{self, MoveStep, OperationKind, OperationState, Replica
 use borough_proto::{GroupId, ShardId};
 
 use super::{Lookup, Missing, Owner, bytes_of, owner_of};
-use crate::catalog::operations::is_unfinished;
+use crate::catalog::operations::{is_active, is_unfinished};
 use crate::observe::Observed;
 
 /// The total moves and bytes of each operation, as of the last plan. A group has only one recorded move at a
@@ -89,11 +89,6 @@ fn sum(counts: impl Iterator<Item = (u64, u64)>) -> (u64, u64) {
 
 fn most(one: (u64, u64), other: (u64, u64)) -> (u64, u64) {
     (one.0.max(other.0), one.1.max(other.1))
-}
-
-/// Whether more moves may be recorded for the operation.
-fn is_active(operation: &wire::Operation) -> bool {
-    matches!(operation.state(), OperationState::Running | OperationState::Paused)
 }
 
 fn count(step: &wire::Move) -> (u64, u64) {

@@ -213,17 +213,17 @@ pub(super) fn is_repair(
     observed: &Observed,
 ) -> bool {
     !moves_live(step, info, observed)
-        && (kind == OperationKind::Repair || info.replicas.iter().any(|replica| is_gone(replica, observed)))
+        && (kind == OperationKind::Repair || info.replicas.iter().any(|replica| observed.is_gone(replica)))
 }
 
 /// Whether the move takes away a replica that is not gone.
 fn moves_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) -> bool {
-    info.replicas.iter().any(|replica| replica.node == step.from && !is_gone(replica, observed))
+    info.replicas.iter().any(|replica| replica.node == step.from && !observed.is_gone(replica))
 }
 
 /// The group's replicas that are not gone, and those that are intact.
 fn copies(info: &wire::ShardInfo, observed: &Observed) -> (usize, usize) {
-    let left = info.replicas.iter().filter(|replica| !is_gone(replica, observed));
+    let left = info.replicas.iter().filter(|replica| !observed.is_gone(replica));
     (left.clone().count(), left.filter(|replica| observed.is_intact(replica)).count())
 }
 
@@ -237,7 +237,7 @@ fn removes_live(step: &wire::Move, info: &wire::ShardInfo, observed: &Observed) 
 /// Whether the move removes a working replica of a shard that has one that is gone, which must go first.
 pub(super) fn is_premature(step: &wire::Move, lookup: &Lookup<'_>, observed: &Observed) -> bool {
     lookup.shard(GroupId(step.group)).is_some_and(|info| {
-        removes_live(step, info, observed) && info.replicas.iter().any(|replica| is_gone(replica, observed))
+        removes_live(step, info, observed) && info.replicas.iter().any(|replica| observed.is_gone(replica))
     })
 }
 
@@ -281,7 +281,7 @@ fn has_failed(step: &wire::Move, lookup: &Lookup<'_>, observed: &Observed) -> bo
 fn removed_voter(group: GroupId, info: &wire::ShardInfo, observed: &Observed) -> Option<ReplicaId> {
     let old = info.replicas.iter().find(|replica| replica.role() == ReplicaRole::Leaving)?;
     let voters = &observed.told_of(group)?.1.voters;
-    let is_removed = is_gone(old, observed) && !voters.is_empty() && !voters.contains(&old.id);
+    let is_removed = observed.is_gone(old) && !voters.is_empty() && !voters.contains(&old.id);
     is_removed.then_some(ReplicaId(old.id))
 }
 
@@ -311,7 +311,7 @@ pub(super) fn misaligned(catalog: &wire::Catalog, map: &wire::ClusterMap, observ
         let more = !reported.learners.is_empty() || reported.voters.len() > info.replicas.len();
         let differs = more || missing.peek().is_some();
         let can_vote =
-            |replica: &wire::ReplicaInfo| observed.is_up(NodeId(replica.node)) && !is_gone(replica, observed);
+            |replica: &wire::ReplicaInfo| observed.is_up(NodeId(replica.node)) && !observed.is_gone(replica);
         let voters = || voters(info, ReplicaRole::Learner);
         (differs && missing.all(can_vote)).then(|| Step::Align { group, epoch: info.epoch, voters: voters() })
     };
@@ -358,12 +358,6 @@ fn is_outdated(step: &wire::Move, info: &wire::ShardInfo, wanted: usize, observe
         || (removes_live(step, info, observed) && has <= wanted)
 }
 
-/// Whether the replica is gone, because its node is down or has lost it.
-pub(super) fn is_gone(replica: &wire::ReplicaInfo, observed: &Observed) -> bool {
-    let node = NodeId(replica.node);
-    observed.health(node) == Health::Down || observed.has_lost(node, replica.id)
-}
-
 /// Whether the group has a replica that is gone, and the operation that would replace it is not paused.
 fn needs_repair(
     info: &wire::ShardInfo,
@@ -371,7 +365,7 @@ fn needs_repair(
     lookup: &Lookup<'_>,
     observed: &Observed,
 ) -> bool {
-    info.replicas.iter().filter(|replica| is_gone(replica, observed)).any(|replica| {
+    info.replicas.iter().filter(|replica| observed.is_gone(replica)).any(|replica| {
         let leaves = wire::Move { from: replica.node, ..Default::default() };
         !is_paused(catalog, owner_of(&leaves, catalog, lookup, observed))
     })

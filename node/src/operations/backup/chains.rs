@@ -103,7 +103,7 @@ fn note_lost_definitions(node: &Node) {
     let is_lost =
         |chain: &String| node.control.catalog.held_definitions(chain).is_some_and(|held| held.is_lost);
     if let Some(last) = &catalog.last_backup
-        && node.meta().is_some_and(|meta| meta.is_leader())
+        && node.leads_meta()
         && !catalog.chain_expires_ms.is_empty()
         && catalog.chain_expires_ms.keys().all(is_lost)
     {
@@ -112,7 +112,7 @@ fn note_lost_definitions(node: &Node) {
 }
 
 async fn expire(node: &Arc<Node>) {
-    if node.map.get().wire().backup_chains.is_empty() || !node.meta().is_some_and(|meta| meta.is_leader()) {
+    if node.map.get().wire().backup_chains.is_empty() || !node.leads_meta() {
         return;
     }
     let (stamp_ms, chains) = (now_ms(), node.control.catalog.shared().chain_expires_ms.clone());

@@ -14,7 +14,7 @@ use borough_state::Visibility;
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::report::{Conflict, Document, Report};
+use super::report::{self, Conflict, Report};
 
 pub(super) struct IndexCheck {
     ready: Vec<wire::IndexInfo>,
@@ -66,7 +66,7 @@ impl IndexCheck {
                 && let Some(index) = self.ready.iter().find(|index| index.id == claim.collection)
             {
                 let owners = owners.iter().filter_map(|owner| borough_state::parse_key(owner));
-                let documents = owners.filter_map(|key| Document::new(definitions, key)).collect();
+                let documents = owners.filter_map(|key| report::document(definitions, key)).collect();
                 report.conflicts.push(Conflict { index: index.name.clone(), duplicate, documents });
                 blocked.insert(index.id);
             }

@@ -1,7 +1,6 @@
 //! What a recovery found, and what may be lost. Times are RFC 3339, and hashes are hexadecimal.
 
-use std::collections::BTreeSet;
-
+use borough_proto::rest::http_api::{DoubtfulTransaction, RevivalDocument};
 use borough_proto::wire;
 use serde::Serialize;
 
@@ -13,7 +12,7 @@ pub struct Report {
     pub missing_ranges: Vec<Range>,
     /// Transactions across shards that a coordinator's record completed.
     pub transactions_completed: u64,
-    pub transactions: Vec<Transaction>,
+    pub transactions: Vec<DoubtfulTransaction>,
     pub conflicts: Vec<Conflict>,
     pub unreadable: Vec<Unreadable>,
     /// Logs and engines that could not be read to their end.
@@ -63,42 +62,10 @@ pub struct Shard {
     pub unchecked_until: Option<String>,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Document {
-    pub collection: String,
-    pub id: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub sort: Option<String>,
-}
-
-impl Document {
-    /// `None` for a claim, or a document of a deleted collection.
-    pub(super) fn new(definitions: &wire::ClusterMap, key: wire::DocumentKey) -> Option<Self> {
-        let info = definitions.collections.iter().find(|info| info.id == key.collection)?;
-        Some(Self { collection: info.name.clone(), id: key.id, sort: key.sort })
-    }
-}
-
-impl std::fmt::Display for Document {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.collection, self.id)?;
-        self.sort.iter().try_for_each(|sort| write!(f, "/{sort}"))
-    }
-}
-
-/// A transaction across shards that is not known to be whole. The lists have the documents that are known.
-#[derive(Debug, Default, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Transaction {
-    pub time: String,
-    /// It committed, and the backup lacks a part of it. Otherwise that could be neither shown nor ruled out.
-    pub partial: bool,
-    /// Documents whose writes are in the backup.
-    pub written: BTreeSet<Document>,
-    /// Documents whose writes are not.
-    pub unwritten: BTreeSet<Document>,
-    /// The shards that lack their part, or may.
-    pub shards: BTreeSet<u32>,
+/// `None` for a claim, or a document of a deleted collection.
+pub(super) fn document(definitions: &wire::ClusterMap, key: wire::DocumentKey) -> Option<RevivalDocument> {
+    let info = definitions.collections.iter().find(|info| info.id == key.collection)?;
+    Some(RevivalDocument::new(info.name.clone(), key))
 }
 
 /// Documents that keep an index from being built.
@@ -107,7 +74,7 @@ pub struct Conflict {
     pub index: String,
     /// They share a unique value. Otherwise a value has the wrong type or size.
     pub duplicate: bool,
-    pub documents: Vec<Document>,
+    pub documents: Vec<RevivalDocument>,
 }
 
 /// A run of records that a replica's engine could not read.
@@ -119,8 +86,8 @@ pub struct Unreadable {
     /// None for other records than documents, such as idempotency keys and queued events.
     pub collection: Option<String>,
     /// The readable neighbours, in the order of listings.
-    pub after: Option<Document>,
-    pub before: Option<Document>,
+    pub after: Option<RevivalDocument>,
+    pub before: Option<RevivalDocument>,
     /// The directory that they were taken from instead. Without one, they are lost.
     pub filled_from: Option<String>,
     /// That replica is older, so it may lack their last changes.

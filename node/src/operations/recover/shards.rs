@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::mended::{Gap, Mended};
 use super::replica::{Replica, is_quorum};
-use super::report::{self, Document, Range, Report, Unreadable};
+use super::report::{self, Range, Report, Unreadable};
 
 /// A shard that is part of the backup.
 pub(super) struct Shard {
@@ -159,7 +159,7 @@ impl Shard {
             Bound::Unbounded => Bytes::new(),
         };
         let document =
-            |bound: &Bound<Bytes>| Document::new(definitions, borough_state::parse_key(&key(bound))?);
+            |bound: &Bound<Bytes>| report::document(definitions, borough_state::parse_key(&key(bound))?);
         let describe = |Gap { rank, keys: (from, to), detail }: Gap| {
             let mut collections = definitions.collections.iter();
             let collection =

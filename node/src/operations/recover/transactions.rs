@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use borough_node_storage::store::StoreError;
-use borough_proto::rest::http_api::format_time;
+use borough_proto::rest::http_api::{DoubtfulTransaction, RevivalDocument, format_time};
 use borough_proto::wire::reshard_task::Task;
 use borough_proto::wire::step::Kind;
 use borough_proto::wire::{self, OpStatus, Txn};
@@ -27,7 +27,7 @@ use borough_state::txn::{Decision, LockSet, Prepared, Table, locks_of, step_unit
 use bytes::Bytes;
 use prost::Message as _;
 
-use super::report::{Document, Report, Transaction};
+use super::report::{self, Report};
 use super::shards::Shard;
 use super::{Observer, Progress};
 use crate::raft::stored::{self, Payload};
@@ -132,20 +132,27 @@ pub(crate) struct Comparison<'a> {
     pub shards: BTreeMap<u32, History>,
     /// The prepares to commit, with their shards.
     pub commits: Vec<(u32, Arc<Prepared>)>,
-    pub found: BTreeMap<Txn, Transaction>,
+    pub found: BTreeMap<Txn, DoubtfulTransaction>,
+}
+
+/// Keeps `list` sorted and free of repeats.
+fn add<T: Ord>(list: &mut Vec<T>, more: impl IntoIterator<Item = T>) {
+    list.extend(more);
+    list.sort();
+    list.dedup();
 }
 
 impl Comparison<'_> {
-    fn written(&self, locks: &LockSet) -> BTreeSet<Document> {
+    fn written(&self, locks: &LockSet) -> BTreeSet<RevivalDocument> {
         let keys = locks.iter().filter(|(_, writes)| **writes).filter_map(|(key, _)| parse_key(key));
-        keys.filter_map(|key| Document::new(self.definitions, key)).collect()
+        keys.filter_map(|key| report::document(self.definitions, key)).collect()
     }
 
-    fn report(&mut self, txn: Txn, partial: bool, shard: u32) -> &mut Transaction {
+    fn report(&mut self, txn: Txn, partial: bool, shard: u32) -> &mut DoubtfulTransaction {
         let found = self.found.entry(txn).or_default();
         found.time = format_time(began_ms(txn));
         found.partial |= partial;
-        found.shards.insert(shard);
+        add(&mut found.shards, [shard]);
         found
     }
 
@@ -228,7 +235,7 @@ impl Comparison<'_> {
             };
             if let Some(own) = own.as_ref().filter(|_| lacks) {
                 let written = self.written(own);
-                self.report(txn, committed.is_some(), shard).written.extend(written);
+                add(&mut self.report(txn, committed.is_some(), shard).written, written);
             }
         }
     }
@@ -256,7 +263,7 @@ impl Comparison<'_> {
         };
         let written = self.written(&locks);
         if !written.is_empty() {
-            self.report(txn, partial, coordinator).written.extend(written);
+            add(&mut self.report(txn, partial, coordinator).written, written);
         }
     }
 
@@ -282,7 +289,7 @@ impl Comparison<'_> {
     fn report_unwritten(&mut self, shard: u32, prepared: &Prepared, partial: bool) {
         let unwritten = self.written(&prepared.locks);
         if !unwritten.is_empty() {
-            self.report(prepared.txn, partial, shard).unwritten.extend(unwritten);
+            add(&mut self.report(prepared.txn, partial, shard).unwritten, unwritten);
         }
     }
 

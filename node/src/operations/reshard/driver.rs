@@ -15,7 +15,7 @@ use borough_node_storage::fault::crash;
 use borough_node_storage::fault::defect::{self, Defect};
 use borough_placement::catalog::operations::is_open;
 use borough_placement::operations::reshard::journal::Journal;
-use borough_placement::operations::reshard::{check_replicas, is_lost, room, seeds};
+use borough_placement::operations::reshard::{check_replicas, room, seeds};
 use borough_proto::ShardId;
 use borough_proto::text::units;
 use borough_proto::wire::reshard_change::Action;
@@ -429,7 +429,7 @@ impl Driver<'_> {
             return seeds::check_installed(self.reshard, &observed);
         }
         let target = self.reshard.targets.iter().filter(|target| target.id == failing);
-        let is_lost = |replica: &&wire::ReplicaInfo| is_lost(&observed, replica);
+        let is_lost = |replica: &&wire::ReplicaInfo| observed.is_gone(replica);
         // An election after the loss of one replica is no reason to give up.
         let is_leaderless = || {
             observed.leader(ShardId(failing)).is_none() && observed.last_leader(ShardId(failing)).is_none()

@@ -39,14 +39,10 @@ pub async fn run(node: Arc<Node>) {
     }
 }
 
-fn leads(node: &Node) -> bool {
-    node.meta().is_some_and(|meta| meta.is_leader())
-}
-
 async fn drive(node: &Arc<Node>) {
     let (mut maps, mut drivers, mut driven) = (node.map.watch(), FuturesUnordered::new(), BTreeSet::new());
     loop {
-        if leads(node) {
+        if node.leads_meta() {
             for reshard in node.map.get().wire().running_reshards() {
                 if driven.insert(reshard.id) {
                     drivers.push(Box::pin(drive_one(node, reshard.clone())));
@@ -65,7 +61,7 @@ async fn drive(node: &Arc<Node>) {
 async fn drive_one(node: &Arc<Node>, reshard: wire::Reshard) -> u64 {
     let over = async {
         let mut maps = node.map.watch();
-        while leads(node) && node.map.get().wire().reshard(reshard.id) == Some(&reshard) {
+        while node.leads_meta() && node.map.get().wire().reshard(reshard.id) == Some(&reshard) {
             let _ = timeout(POLL, maps.changed()).await;
         }
     };
@@ -93,7 +89,7 @@ async fn forget_replaced(node: &Arc<Node>) {
             let is_due = seen
                 .get(&done.id)
                 .is_some_and(|since| since.elapsed() >= node.config.placement.keep_replaced);
-            if is_due && leads(node) && is_superseded(&node.control, map.wire(), done) {
+            if is_due && node.leads_meta() && is_superseded(&node.control, map.wire(), done) {
                 record(node, catalog_change(done.id, Action::Forget(true))).await;
             }
         }
@@ -118,7 +114,7 @@ async fn start_due(node: &Arc<Node>) {
     loop {
         sleep(CHECK_EVERY).await;
         let mut before = std::mem::take(&mut watched);
-        if !leads(node) {
+        if !node.leads_meta() {
             continue;
         }
         let is_refused = |shard: u32, cause: Cause| {

@@ -155,11 +155,7 @@ async fn retry_step(node: &Arc<Node>, shard: u32, wanted: revival_step::Check) -
 
 fn conflict(map: &ClusterMap, index: &wire::IndexInfo, duplicate: Duplicate) -> UniqueConflict {
     let collection = map.collection_by_id(CollectionId(index.collection)).map(|info| info.name.clone());
-    let shown = |key: DocumentKey| {
-        let mut shown = RevivalDocument::default();
-        (shown.collection, shown.id, shown.sort) = (collection.clone().unwrap_or_default(), key.id, key.sort);
-        shown
-    };
+    let shown = |key| RevivalDocument::new(collection.clone().unwrap_or_default(), key);
     let mut conflict = UniqueConflict::default();
     conflict.index = name(map.wire(), index).unwrap_or_default();
     conflict.documents = duplicate.documents.into_iter().map(shown).collect();

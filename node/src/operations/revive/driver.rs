@@ -24,7 +24,6 @@ const REPEAT_MAX: Duration = Duration::from_secs(10);
 /// Runs until the node stops.
 pub(crate) async fn run(node: Arc<Node>) {
     let mut maps = node.map.watch();
-    let leads = || node.meta().is_some_and(|meta| meta.is_leader());
     let rounds = async {
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
@@ -32,12 +31,12 @@ pub(crate) async fn run(node: Arc<Node>) {
                 let _ = maps.changed().await;
                 continue;
             };
-            if !leads() {
+            if !node.leads_meta() {
                 sleep(POLL).await;
                 continue;
             }
             let outdated = async {
-                while leads() && node.map.get().wire().reviving() == Some(reviving) {
+                while node.leads_meta() && node.map.get().wire().reviving() == Some(reviving) {
                     sleep(POLL).await;
                 }
             };

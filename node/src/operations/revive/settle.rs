@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use borough_proto::ClusterMap;
-use borough_proto::rest::http_api::{DoubtfulTransaction, Revival, RevivalDocument, format_time};
+use borough_proto::rest::http_api::{Revival, format_time};
 use borough_proto::wire;
 use borough_proto::wire::revival_step::{self, Call};
 use borough_proto::wire::step::Kind;
@@ -17,7 +17,6 @@ use tokio::time::sleep;
 
 use super::{RETRY, Result, call};
 use crate::node::Node;
-use crate::operations::recover::report::{Document, Transaction};
 use crate::operations::recover::transactions::{Comparison, History};
 
 /// A survivor has its part of every transaction that expired before its time, by clocks that differ by less than this.
@@ -155,22 +154,8 @@ fn compare(
     completed.sort_unstable();
     completed.dedup();
     report.transactions_completed += completed.len() as u64;
-    report.transactions.extend(comparison.found.into_values().map(doubtful));
+    report.transactions.extend(comparison.found.into_values());
     resolves
-}
-
-fn doubtful(found: Transaction) -> DoubtfulTransaction {
-    let key = |Document { collection, id, sort }: Document| {
-        let mut key = RevivalDocument::default();
-        (key.collection, key.id, key.sort) = (collection, id, sort);
-        key
-    };
-    let mut shown = DoubtfulTransaction::default();
-    (shown.time, shown.partial) = (found.time, found.partial);
-    shown.written = found.written.into_iter().map(key).collect();
-    shown.unwritten = found.unwritten.into_iter().map(key).collect();
-    shown.shards = found.shards.into_iter().collect();
-    shown
 }
 
 #[cfg(test)]

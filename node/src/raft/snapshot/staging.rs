@@ -145,9 +145,5 @@ fn record_bytes(key: &[u8], value: &[u8]) -> usize {
 
 /// A chunk need not be atomic, because the space is not read before it is installed.
 fn apply(space: &dyn Space, chunk: Batch) -> Result<(), StoreError> {
-    chunk.split(BATCH_BYTES).try_for_each(|batch| {
-        space.apply(batch)?;
-        // Drain here, because a staged space has no background drain.
-        if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
-    })
+    chunk.split(BATCH_BYTES).try_for_each(|batch| space.apply_and_drain(batch))
 }

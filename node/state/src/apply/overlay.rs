@@ -69,7 +69,8 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         self.change(key, None);
     }
 
-    fn change(&mut self, key: Bytes, value: Option<Bytes>) {
+    /// `None` removes the key.
+    pub fn change(&mut self, key: Bytes, value: Option<Bytes>) {
         self.changed_bytes += key.len() + value.as_ref().map_or(0, Bytes::len);
         let before = self.changes.insert(key.clone(), value);
         if let Some(changed) = &mut self.changed {

@@ -184,10 +184,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.header.changes_bytes = subtract(self.header.changes_bytes, replaced) + bytes(value);
         self.header.changes_last = self.header.changes_last.max(position_of(&key));
-        match value {
-            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
-            None => self.overlay.remove(key),
-        }
+        self.overlay.change(key, value.map(|value| Bytes::copy_from_slice(value)));
         Ok(())
     }
 

@@ -272,10 +272,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         });
         // Reads look for no record after this position.
         self.header.changes_last = self.header.changes_last.max(position_of(logged));
-        match value {
-            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
-            None => self.overlay.remove(key),
-        }
+        self.overlay.change(key, value.map(|value| Bytes::copy_from_slice(value)));
         Ok(())
     }
 

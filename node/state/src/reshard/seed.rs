@@ -333,9 +333,6 @@ impl Seed {
         for (key, value) in &batch.changes {
             self.hash(key, value.as_deref());
         }
-        let space = &self.target.space;
-        space.apply(batch)?;
-        // Nothing drains a space in the background before it is in use.
-        if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
+        self.target.space.apply_and_drain(batch)
     }
 }

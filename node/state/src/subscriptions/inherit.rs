@@ -59,10 +59,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.store_queue(queue);
             return Ok(());
         }
-        match value {
-            Some(value) => self.overlay.put(key, Bytes::copy_from_slice(value)),
-            None => self.overlay.remove(key),
-        }
+        self.overlay.change(key, value.map(|value| Bytes::copy_from_slice(value)));
         Ok(())
     }
 

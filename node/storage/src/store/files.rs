@@ -52,12 +52,12 @@ pub(super) fn parse_space(name: &str) -> Option<SpaceId> {
     (id.to_string() == name).then_some(id)
 }
 
-/// Spaces with a directory in `dir`, in order.
-pub(super) fn list_spaces(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
+/// Spaces with a directory in `dir` whose name ends in `suffix`, in order.
+pub(super) fn list_spaces(dir: &Path, suffix: &str) -> Result<Vec<SpaceId>, StoreError> {
     let mut spaces = Vec::new();
     for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
         let entry = entry.map_err(failed("list", dir))?;
-        spaces.extend(entry.file_name().to_str().and_then(parse_space));
+        spaces.extend(entry.file_name().to_str().and_then(|name| parse_space(name.strip_suffix(suffix)?)));
     }
     spaces.sort_unstable();
     Ok(spaces)

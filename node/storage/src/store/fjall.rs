@@ -31,7 +31,9 @@ use self::pool::Workers;
 use self::space::FjallSpace;
 use self::tree::Tree;
 use super::damage::{catch_panic, is_damage};
-use super::files::{allocated_bytes, create_dir, empty_trash, failed, parse_space, remove_dir, sync_dir};
+use super::files::{
+    allocated_bytes, create_dir, empty_trash, failed, list_spaces, parse_space, remove_dir, sync_dir,
+};
 use super::slots::Slots;
 use super::{Engine, Pace, Space, SpaceId, StoreError, Verification, unsynced};
 use crate::config::FjallSizes;
@@ -185,22 +187,16 @@ fn tree_name(id: SpaceId) -> String {
     format!("{id}{TREE_SUFFIX}")
 }
 
-fn parse_tree(name: &str) -> Option<SpaceId> {
-    parse_space(name.strip_suffix(TREE_SUFFIX)?)
-}
-
 pub(crate) fn list_trees(dir: &Path) -> Result<Vec<SpaceId>, StoreError> {
-    let mut trees = Vec::new();
-    for entry in fs::read_dir(dir).map_err(failed("list", dir))? {
-        trees.extend(entry.map_err(failed("list", dir))?.file_name().to_str().and_then(parse_tree));
-    }
-    Ok(trees)
+    list_spaces(dir, TREE_SUFFIX)
 }
 
 /// Finishes the removals and the replacements of trees that a crash has interrupted, and deletes incomplete copies.
 pub(crate) fn finish_interrupted(dir: &Path) -> Result<(), StoreError> {
     empty_trash(dir)?;
-    let copied = |path: PathBuf| parse_tree(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?);
+    let copied = |path: PathBuf| {
+        parse_space(path.file_name()?.to_str()?.strip_suffix(COMPLETE_SUFFIX)?.strip_suffix(TREE_SUFFIX)?)
+    };
     let copies: Vec<_> = entries(dir).filter_map(copied).collect();
     copies.into_iter().try_for_each(|id| use_complete_copy(dir, &tree_name(id)))
 }

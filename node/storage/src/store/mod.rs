@@ -147,6 +147,12 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
         Ok(0)
     }
 
+    /// [`Self::apply`] for a space that is not in use, which nothing drains in the background.
+    fn apply_and_drain(&self, batch: Batch) -> Result<(), StoreError> {
+        self.apply(batch)?;
+        if self.drain_due() { self.drain().map(drop) } else { Ok(()) }
+    }
+
     /// The data that waits for compactions, in multiples of what they merge at a time. It stays near or below 1 while they
     /// keep up, and is 0 if they have nothing to do or cannot run. Does not block.
     fn compaction_debt(&self) -> f64 {

@@ -137,7 +137,7 @@ impl Engine for SledEngine {
     }
 
     fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-        list_spaces(&self.dir)
+        list_spaces(&self.dir, "")
     }
 
     fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {

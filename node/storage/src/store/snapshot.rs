@@ -215,9 +215,7 @@ fn save(overlay: &Mutex<Overlay>, key: &Bytes, value: Option<&Bytes>) -> Result<
     let space = spilled.map_or_else(|| spill.open(), Ok)?;
     overlay.lock().spilled = Some(Arc::clone(&space));
     // A copy, because the key may be a slice of a much larger buffer.
-    space.apply(Batch { changes: vec![(Bytes::copy_from_slice(key), Some(encode_spilled(value)))] })?;
-    // Nothing drains it in the background.
-    if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
+    space.apply_and_drain(Batch { changes: vec![(Bytes::copy_from_slice(key), Some(encode_spilled(value)))] })
 }
 
 /// A first byte says whether the key existed.

@@ -55,10 +55,6 @@ impl Sorted {
 
     /// Writes the records as ordinary batches.
     pub(super) fn apply_to(self, space: &(impl Space + ?Sized)) -> Result<(), StoreError> {
-        self.batch.split(BATCH_BYTES).try_for_each(|batch| {
-            space.apply(batch)?;
-            // Nothing drains a space in the background before it is in use.
-            if space.drain_due() { space.drain().map(drop) } else { Ok(()) }
-        })
+        self.batch.split(BATCH_BYTES).try_for_each(|batch| space.apply_and_drain(batch))
     }
 }

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::wire;
+
 /// A request to remove lost nodes, and to revive the shards that have no quorum without them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -103,7 +105,7 @@ pub struct UniqueConflict {
 }
 
 /// The key of a document in the report of a revival.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
@@ -112,6 +114,12 @@ pub struct RevivalDocument {
     pub id: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sort: Option<String>,
+}
+
+impl RevivalDocument {
+    pub fn new(collection: String, key: wire::DocumentKey) -> Self {
+        Self { collection, id: key.id, sort: key.sort }
+    }
 }
 
 impl std::fmt::Display for RevivalDocument {

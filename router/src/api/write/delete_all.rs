@@ -11,10 +11,10 @@ use borough_query::writes::write::{Change, Write, in_steps, require_precondition
 use http::StatusCode;
 use http::header::{IF_MATCH, IF_NONE_MATCH};
 
-use super::{Sent, cascades, send};
+use super::{Sent, cascades, send, traced};
 use crate::api::call::{Call, check_sort};
 use crate::auth::Right;
-use crate::http::answer::{Trace, json_value};
+use crate::http::answer::json_value;
 use crate::http::headers::Conditions;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -100,12 +100,4 @@ pub async fn delete_in_steps(
     let Sent { reply, trace, .. } = send(call, unit, &named).await?;
     let step = in_steps::conclude(&call.app.forwarder.watch().map(), named, &reply);
     traced(&trace, step.map(|step| json_value(StatusCode::OK, &step)).map_err(Refusal::from))
-}
-
-fn traced(trace: &Trace, mut result: Result<Response, Refusal>) -> Result<Response, Refusal> {
-    trace.write(match &mut result {
-        Ok(response) => response.headers_mut(),
-        Err(refusal) => refusal.headers_mut(),
-    });
-    result
 }

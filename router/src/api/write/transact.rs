@@ -14,7 +14,7 @@ use borough_query::writes::write::transaction::{Transaction, resolve_ids};
 use http::{HeaderValue, StatusCode};
 
 use super::batch_write::render;
-use super::{cascades, own_id};
+use super::{cascades, own_id, traced};
 use crate::api::call::{Call, shard_of};
 use crate::api::read::batch_get::check_count;
 use crate::api::read::snapshot;
@@ -62,12 +62,7 @@ pub async fn transact(
     trace.note_write(&answer);
     let replies = answer.body.units.pop().unwrap_or_default().ops;
     let items = transaction.conclude(&call.app.forwarder.watch().map(), &replies);
-    let mut result = items.map(|items| committed(&items)).map_err(Refusal::from);
-    trace.write(match &mut result {
-        Ok(response) => response.headers_mut(),
-        Err(refusal) => refusal.headers_mut(),
-    });
-    result
+    traced(&trace, items.map(|items| committed(&items)).map_err(Refusal::from))
 }
 
 fn committed(items: &[Item]) -> Response {

@@ -6,11 +6,12 @@ use borough_backup::{Connection, Event, Point, Storage};
 use borough_proto::data::document::present;
 use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::Document;
+use borough_transfer::import::counted;
 use serde::Serialize;
 use serde_json::json;
 use serde_json::value::RawValue;
 
-use super::output::{Output, counted, print_event};
+use super::output::{Output, print_event};
 use crate::cli::{Expiry, RestoreArgs};
 use crate::commands::data::query::paths;
 use crate::exit::warn;

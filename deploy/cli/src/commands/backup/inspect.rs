@@ -4,11 +4,12 @@ use anyhow::{Result, ensure};
 use borough_backup::format::Damage;
 use borough_backup::{Chain, CutSummary};
 use borough_proto::rest::http_api::format_time;
+use borough_transfer::import::counted;
 use futures::TryStreamExt as _;
 use indicatif::{HumanBytes, HumanCount};
 
 use super::open;
-use super::output::{Output, counted, kind};
+use super::output::{Output, kind};
 use crate::cli::BackupSource;
 use crate::exit::{print, print_data, say};
 use crate::terminal::{self, new_table};

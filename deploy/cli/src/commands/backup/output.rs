@@ -7,7 +7,8 @@ use std::time::Duration;
 use anyhow::Result;
 use borough_backup::{CutSummary, Event};
 use borough_proto::rest::http_api::format_time;
-use indicatif::{HumanBytes, HumanCount, ProgressBar, ProgressStyle};
+use borough_transfer::import::counted;
+use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use serde::Serialize;
 use serde_json::json;
 
@@ -91,10 +92,6 @@ pub fn print_event(event: &str, fields: &impl Serialize) -> Result<()> {
         fields: T,
     }
     print_data(&(serde_json::to_string(&Line { event, fields })? + "\n"))
-}
-
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", HumanCount(count), if count == 1 { "" } else { "s" })
 }
 
 pub fn kind(cut: &CutSummary) -> &'static str {

@@ -20,7 +20,7 @@ use crate::cli::{
 };
 use crate::commands::client;
 use crate::exit::{print, say, warn};
-use crate::terminal::{self, confirm, new_table};
+use crate::terminal::{self, agreed, new_table};
 
 pub(crate) mod growth;
 mod merge_down;
@@ -58,7 +58,7 @@ pub async fn rebalance(args: RebalanceArgs) -> Result<()> {
     }
     if !args.yes {
         print(&show(&plan))?;
-        if !agreed()? {
+        if !agreed("Move these replicas?", "pass --yes to rebalance or --plan to preview")? {
             bail!("cancelled; nothing was moved");
         }
     }
@@ -67,14 +67,6 @@ pub async fn rebalance(args: RebalanceArgs) -> Result<()> {
         bail!("operation {0} is paused; resume it with `borough cluster resume {0}`", started.id);
     }
     watch(&admin, started).await
-}
-
-/// Asks on the terminal; where there is none, `--yes` has to say it.
-fn agreed() -> Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal; pass --yes to rebalance or --plan to preview");
-    }
-    Ok(confirm("Move these replicas?")?)
 }
 
 /// Changes the number of replicas of every shard.

@@ -1,7 +1,5 @@
 //! `borough cluster repair-time`: says what setting the stored times back will do, asks, and starts it.
 
-use std::io::IsTerminal;
-
 use anyhow::{Result, bail};
 use borough_proto::health::conditions::text::duration;
 use borough_proto::rest::http_api::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPlan, format_time};
@@ -9,7 +7,7 @@ use borough_proto::rest::http_api::{RepairTime, TIME_AHEAD_MS_MAX, TimeRepairPla
 use super::operations::{admin, told, watch};
 use crate::cli::RepairTimeArgs;
 use crate::exit::print;
-use crate::terminal::confirm;
+use crate::terminal::agreed;
 
 /// # Errors
 /// When the clocks disagree, the cluster refuses or, with `--wait`, the repair does not complete.
@@ -31,7 +29,7 @@ pub(crate) async fn run(args: RepairTimeArgs) -> Result<()> {
             let mut repair = RepairTime::default();
             repair.ttl_max_ms = borough_proto::text::units::millis(args.ttl_max);
             print(&effects(&plan, repair.ttl_max_ms))?;
-            if !args.yes && !agreed()? {
+            if !args.yes && !agreed("Set the time back?", "pass --yes to repair")? {
                 bail!("cancelled; nothing was changed");
             }
             admin.repair_time(&repair).await?
@@ -41,13 +39,6 @@ pub(crate) async fn run(args: RepairTimeArgs) -> Result<()> {
         bail!("operation {0} is paused; resume it with `borough cluster resume {0}`", started.id);
     }
     if args.wait { watch(&admin, started).await } else { told(&started) }
-}
-
-fn agreed() -> Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal; pass --yes to repair");
-    }
-    Ok(confirm("Set the time back?")?)
 }
 
 fn effects(plan: &TimeRepairPlan, ttl_max_ms: u64) -> String {

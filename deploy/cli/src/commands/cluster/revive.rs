@@ -1,6 +1,5 @@
 //! `borough cluster revive`: says what may be lost, asks, waits for the revival, and prints its report.
 
-use std::io::IsTerminal;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
@@ -12,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::operations::{SILENCE_MAX, admin};
 use crate::cli::ReviveArgs;
 use crate::exit::print;
-use crate::terminal::confirm;
+use crate::terminal::agreed;
 
 const POLL: Duration = Duration::from_millis(300);
 
@@ -32,7 +31,12 @@ pub(crate) async fn run(args: ReviveArgs) -> Result<()> {
         if let Some(why) = &preview.waits {
             bail!("{}", escape::line(why));
         }
-        if !args.yes && !agreed()? {
+        if !args.yes
+            && !agreed(
+                "Will the lost nodes stay off for good, and should the shards be revived?",
+                "pass --yes if the lost nodes will stay off",
+            )?
+        {
             bail!("cancelled; nothing was changed");
         }
         if !args.yes && empty_shards(&admin.revival(&request).await?) != empty {
@@ -54,13 +58,6 @@ pub(crate) async fn run(args: ReviveArgs) -> Result<()> {
 fn empty_shards(preview: &Revival) -> Vec<u32> {
     let empty = preview.shards.iter().filter(|shard| preview.state == "preview" && shard.survivor.is_none());
     empty.map(|shard| shard.shard).collect()
-}
-
-fn agreed() -> Result<bool> {
-    if !std::io::stdin().is_terminal() {
-        bail!("cannot ask for confirmation without a terminal; pass --yes if the lost nodes will stay off");
-    }
-    Ok(confirm("Will the lost nodes stay off for good, and should the shards be revived?")?)
 }
 
 async fn follow(admin: &Admin, request: &Revive, mut report: Revival) -> Result<Revival> {

@@ -60,6 +60,24 @@ async fn has_partition(client: &Client, collection: &str, id: &str) -> bool {
     listing(client, collection, Some(id)).page_size(1).page().await.is_ok()
 }
 
+/// Gives a put, patch or update the options that these commands share.
+macro_rules! with_write_options {
+    ($write:ident, $args:ident) => {{
+        let mut write = match $args.ttl.as_deref() {
+            Some(TTL_NONE) => $write.no_ttl(),
+            Some(text) => $write.ttl(ttl(text)?),
+            None => $write,
+        };
+        if let Some(etag) = $args.write.if_match {
+            write = write.if_match(etag);
+        }
+        if let Some(key) = $args.write.idempotency_key {
+            write = write.idempotency_key(key);
+        }
+        write
+    }};
+}
+
 /// Writes a document and prints its receipt.
 ///
 /// # Errors
@@ -72,19 +90,9 @@ pub async fn put(args: PutArgs) -> Result<()> {
         None => client.raw(collection).put(id, &document),
         Some(sort) => client.sorted::<Json>(collection).put(id, sort, &document),
     };
-    if let Some(etag) = args.write.if_match {
-        put = put.if_match(etag);
-    }
+    put = with_write_options!(put, args);
     if args.if_absent {
         put = put.if_absent();
-    }
-    put = match args.ttl.as_deref() {
-        Some(TTL_NONE) => put.no_ttl(),
-        Some(text) => put.ttl(ttl(text)?),
-        None => put,
-    };
-    if let Some(key) = args.write.idempotency_key {
-        put = put.idempotency_key(key);
     }
     print_line(&receipt(&put.await?))
 }
@@ -97,22 +105,11 @@ pub async fn patch(args: PatchArgs) -> Result<()> {
     let client = client(&args.target)?;
     let merge = json(&args.merge)?;
     let Key { collection, id, sort } = &args.key;
-    let mut patch = match sort {
+    let patch = match sort {
         None => client.raw(collection).patch(id, &merge),
         Some(sort) => client.sorted::<Json>(collection).patch(id, sort, &merge),
     };
-    if let Some(etag) = args.write.if_match {
-        patch = patch.if_match(etag);
-    }
-    patch = match args.ttl.as_deref() {
-        Some(TTL_NONE) => patch.no_ttl(),
-        Some(text) => patch.ttl(ttl(text)?),
-        None => patch,
-    };
-    if let Some(key) = args.write.idempotency_key {
-        patch = patch.idempotency_key(key);
-    }
-    print_line(patch.await?.value.get())
+    print_line(with_write_options!(patch, args).await?.value.get())
 }
 
 /// Applies an update and prints the new document.
@@ -124,22 +121,11 @@ pub(crate) async fn update(args: UpdateArgs) -> Result<()> {
     let Object::<UpdateRequest>(request) =
         serde_json::from_str(json(&args.changes)?.get()).context("invalid update")?;
     let Key { collection, id, sort } = &args.key;
-    let mut update = match sort {
+    let update = match sort {
         None => client.raw(collection).update(id, request.into()),
         Some(sort) => client.sorted::<Json>(collection).update(id, sort, request.into()),
     };
-    if let Some(etag) = args.write.if_match {
-        update = update.if_match(etag);
-    }
-    update = match args.ttl.as_deref() {
-        Some(TTL_NONE) => update.no_ttl(),
-        Some(text) => update.ttl(ttl(text)?),
-        None => update,
-    };
-    if let Some(key) = args.write.idempotency_key {
-        update = update.idempotency_key(key);
-    }
-    print_line(update.await?.value.get())
+    print_line(with_write_options!(update, args).await?.value.get())
 }
 
 /// Deletes the documents of an id and prints their number.

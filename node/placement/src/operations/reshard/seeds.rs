@@ -7,7 +7,7 @@
 use borough_proto::limits::SHARDS_MAX;
 use borough_proto::{NodeId, ShardId, wire};
 
-use super::{Observed, bytes_of, is_lost, is_on_fjall, rules};
+use super::{Observed, bytes_of, is_on_fjall, rules};
 use crate::PlacementConfig;
 use crate::catalog::reshard::{TARGETS_MAX, shards_ahead};
 
@@ -128,9 +128,9 @@ pub fn check_installed(reshard: &wire::Reshard, observed: &Observed) -> Result<(
                 report_of(observed, source, node).and_then(|it| seeds_of(reshard, it)) == Some(chosen);
             let has_data =
                 report_of(observed, target, node).is_some_and(|it| it.applied_index > 0 || has_pass);
-            !is_lost(observed, replica) && (has_data || observed.latest(node).is_none())
+            !observed.is_gone(replica) && (has_data || observed.latest(node).is_none())
         };
-        let lost = target.replicas.iter().filter(|replica| is_lost(observed, replica)).count();
+        let lost = target.replicas.iter().filter(|replica| observed.is_gone(replica)).count();
         if lost * 2 >= target.replicas.len() || !target.replicas.iter().any(may_have_seed) {
             return Err(format!("the new shard {} has lost too many of its replicas; try again", target.id));
         }

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 
 use borough_backup::CutSummary;
-use borough_node::operations::recover::report::{Conflict, Report, Shard, Transaction, Unreadable};
+use borough_node::operations::recover::report::{Conflict, Report, Shard, Unreadable};
+use borough_proto::rest::http_api::DoubtfulTransaction;
 use borough_proto::text::escape;
-
-use crate::commands::backup::output::counted;
+use borough_transfer::import::counted;
 
 /// The lines of one section, and the names in one line. `recovery.json` has all.
 const SHOWN_MAX: usize = 20;
@@ -85,7 +85,7 @@ fn shard(shard: &Shard) -> String {
     format!("shard {} from {}: {end}", shard.shard, shard.directory)
 }
 
-fn transaction(found: &Transaction) -> String {
+fn transaction(found: &DoubtfulTransaction) -> String {
     let mut parts = Vec::new();
     for (title, documents) in [("written", &found.written), ("not written", &found.unwritten)] {
         if !documents.is_empty() {
