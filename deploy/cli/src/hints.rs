@@ -27,7 +27,7 @@ fn hint(error: &Error) -> Option<&'static str> {
                 "if the server presents a CA certificate, issue it one with basicConstraints=CA:FALSE"
             }
             Some(BadCertificate::Expired) => "`borough doctor` says how to renew the router's certificate",
-            Some(_) => return None,
+            Some(BadCertificate::Other) => return None,
         },
         // If the router has answered, its address is right.
         Error::DeadlineExceeded { last: Some(last), .. } => return hint(last),

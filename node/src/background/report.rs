@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_net::exchange::leader::{Failure, call_leader, candidates};
-use borough_proto::health::diagnostics::{NodeDiagnostics, RoundTrip};
+use borough_proto::health::diagnostics::{Exposure, NodeDiagnostics, RoundTrip};
 use borough_proto::text::units::millis;
 use borough_proto::{ClusterMap, NodeId, ReplicaId, wire};
 use tokio::time::Instant;
@@ -261,35 +261,40 @@ fn has_invalid_certificate(membership: &Membership) -> bool {
 
 /// What this node says about itself, to the meta leader and to routers.
 pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
-    let mut report = NodeDiagnostics::default();
-    report.id = node.node_id().get();
-    report.build = borough_net::metrics::recorder::build();
-    report.engine = node.engine_kind().name().to_owned();
-    report.engine_cache_bytes = node.config.effective_engine_cache_bytes();
-    report.disk_full = node.disk.full.load(Ordering::Relaxed);
-    report.disk_full_in_seconds = node.disk.trend.lock().seconds_until(node.disk.reserve.bytes());
-    report.reclaim_blocked =
-        report.disk_full && node.disk.reserve.is_stuck(node.disk.free_bytes.load(Ordering::Relaxed));
-    report.idempotency = Some(crate::transactions::idempotency::report(node));
-    report.lost_files = node.disk.dir.keeper().report();
-    report.open_files.clone_from(&node.reports.open_files.lock());
-    report.scrub_overdue_seconds = *node.reports.scrub_overdue_seconds.lock();
+    let id = node.node_id().get();
+    let disk_full = node.disk.full.load(Ordering::Relaxed);
+    let disk_full_in_seconds = node.disk.trend.lock().seconds_until(node.disk.reserve.bytes());
+    let open_files = node.reports.open_files.lock().clone();
+    let scrub_overdue_seconds = *node.reports.scrub_overdue_seconds.lock();
     let offset = clock::offset_seconds().round() as i64;
-    report.ignored_clock_offset_seconds = (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset);
-    report.round_trips = slowest_links(node);
     let tls = borough_net::metrics::recorder::exposure();
-    // The meta leader needs it only for the certificates' dates.
-    if !tls.certificates.is_empty() {
-        report.tls = tls;
-    }
     let behind = node.groups.all().into_iter().filter(|group| group.is_far_behind());
-    report.shards_behind = behind.filter_map(|group| Some(group.group.shard()?.get())).collect();
-    report.shards_behind.truncate(SHARDS_BEHIND_REPORTED_MAX);
-    report.router = node.reports.router.get().cloned();
-    if let Some(router) = &mut report.router {
-        router.node = report.id;
+    let behind = behind.filter_map(|group| Some(group.group.shard()?.get()));
+    let mut router = node.reports.router.get().cloned();
+    if let Some(router) = &mut router {
+        router.node = id;
     }
-    report
+    NodeDiagnostics {
+        id,
+        build: borough_net::metrics::recorder::build(),
+        engine: node.engine_kind().name().to_owned(),
+        engine_cache_bytes: node.config.effective_engine_cache_bytes(),
+        disk_full,
+        disk_full_in_seconds,
+        reclaim_blocked: disk_full
+            && node.disk.reserve.is_stuck(node.disk.free_bytes.load(Ordering::Relaxed)),
+        idempotency: Some(crate::transactions::idempotency::report(node)),
+        lost_files: node.disk.dir.keeper().report(),
+        open_files,
+        scrub_overdue_seconds,
+        ignored_clock_offset_seconds: (offset.abs() > CLOCK_OFFSET_SECONDS_MAX).then_some(offset),
+        round_trips: slowest_links(node),
+        // The meta leader needs it only for the certificates' dates.
+        tls: if tls.certificates.is_empty() { Exposure::default() } else { tls },
+        shards_behind: behind.take(SHARDS_BEHIND_REPORTED_MAX).collect(),
+        router,
+        ..NodeDiagnostics::default()
+    }
 }
 
 /// The slowest link to each zone.
@@ -297,13 +302,9 @@ fn slowest_links(node: &Node) -> Vec<RoundTrip> {
     let (map, mut zones, mut links) = (node.map.get(), BTreeSet::new(), node.peers.round_trips.measured());
     links.sort_by_key(|&(_, trip)| Reverse(trip));
     links.retain(|&(peer, _)| map.node(peer).is_some_and(|info| zones.insert(info.zone.as_str())));
-    let report = |(peer, trip): (NodeId, Duration)| {
-        let mut link = RoundTrip::default();
-        // A leader's last acknowledgement can be a heartbeat and two round trips old, and must be within its lease.
-        (link.peer, link.ms, link.ms_max) =
-            (peer.get(), millis(trip), millis(node.config.raft.election_timeout_max / 3));
-        link
-    };
+    // A leader's last acknowledgement can be a heartbeat and two round trips old, and must be within its lease.
+    let ms_max = millis(node.config.raft.election_timeout_max / 3);
+    let report = |(peer, trip): (NodeId, Duration)| RoundTrip { peer: peer.get(), ms: millis(trip), ms_max };
     links.into_iter().take(ZONES_REPORTED_MAX).map(report).collect()
 }
 

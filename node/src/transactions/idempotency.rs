@@ -110,16 +110,16 @@ fn incarnations(map: &ClusterMap, ops: &[wire::Op]) -> u64 {
 pub fn report(node: &Node) -> IdempotencyKeys {
     let (budget, led) = (KeyBytesBudget::of(node), node.led_shards());
     let evicted_ms = led.iter().map(|shard| shard.machine.header().keys_evicted_ms).max().unwrap_or(0);
-    let mut report = IdempotencyKeys::default();
-    report.window_seconds = (now_ms().saturating_sub(evicted_ms) / 1000).min(IDEMPOTENCY_RETENTION.as_secs());
-    report.refusing = led.iter().any(|shard| shard.machine.key_share.lock().is_some());
-    report.bytes = budget.used;
-    report.bytes_max = match budget.explicit {
-        Some(bytes_max) => bytes_max.saturating_mul(budget.shares),
-        None => budget.bytes_max.max(SHARD_BYTES_MIN * budget.shares),
-    };
-    report.explicit_limit = budget.explicit.is_some();
-    report
+    IdempotencyKeys {
+        window_seconds: (now_ms().saturating_sub(evicted_ms) / 1000).min(IDEMPOTENCY_RETENTION.as_secs()),
+        refusing: led.iter().any(|shard| shard.machine.key_share.lock().is_some()),
+        bytes: budget.used,
+        bytes_max: match budget.explicit {
+            Some(bytes_max) => bytes_max.saturating_mul(budget.shares),
+            None => budget.bytes_max.max(SHARD_BYTES_MIN * budget.shares),
+        },
+        explicit_limit: budget.explicit.is_some(),
+    }
 }
 
 #[cfg(test)]

@@ -245,11 +245,8 @@ impl Keeper {
         let recent =
             losses.values().filter(|loss| loss.restored_at.is_none_or(|at| at.elapsed() < REPORTED_FOR));
         let loss = recent.min_by_key(|loss| (loss.restored_at.is_some(), loss.error.is_none()))?;
-        let mut report = LostFiles::default();
-        report.file = loss.first.display().to_string();
-        report.restored = loss.restored_at.is_some();
-        report.error.clone_from(&loss.error);
-        Some(report)
+        let file = loss.first.display().to_string();
+        Some(LostFiles { file, restored: loss.restored_at.is_some(), error: loss.error.clone() })
     }
 }
 

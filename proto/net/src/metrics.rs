@@ -11,7 +11,6 @@ pub mod recorder;
 
 /// The processes that export a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Process {
     Router,
     Node,
@@ -20,7 +19,6 @@ pub enum Process {
 
 /// A Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Kind {
     Counter,
     Gauge,
@@ -29,7 +27,6 @@ pub enum Kind {
 
 /// One row of [`ALL`].
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub struct Metric {
     pub process: Process,
     pub kind: Kind,

@@ -30,7 +30,6 @@ const SHARDS_MERGED_MAX: usize = 32;
 
 /// One page of a query.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Selected {
     pub found: Found,
     pub total_size: Option<u64>,

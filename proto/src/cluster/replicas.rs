@@ -62,7 +62,6 @@ pub struct ContentHash {
 /// A log entry at which all replicas of a group hash their data.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct Marker {
     /// Its index in the log.
     pub index: u64,

@@ -43,7 +43,6 @@ pub fn documents_to_repair(waits: &str) -> Option<u64> {
 
 /// A kind of condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Kind {
     /// `kind` in the API, and the label of `borough_cluster_conditions`.
     pub name: &'static str,

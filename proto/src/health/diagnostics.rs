@@ -16,7 +16,6 @@ pub const APPLY_DELAY_MAX: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HotKeys {
     /// The busiest first.
     pub items: Vec<HotKey>,
@@ -28,7 +27,6 @@ pub struct HotKeys {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct HotKey {
     pub collection: String,
     pub id: String,
@@ -45,7 +43,6 @@ pub struct HotKey {
 /// The queries and aggregates that have recently scanned or sorted, as one router has seen them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct QueryShapes {
     /// The greatest `totalMs` first.
     pub items: Vec<QueryShape>,
@@ -76,7 +73,6 @@ pub struct QueryShape {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Diagnostics {
     pub router_version: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,7 +97,6 @@ pub struct Diagnostics {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct NodeDiagnostics {
     pub id: u64,
     /// Its system clock minus the router's.
@@ -117,7 +112,6 @@ pub struct NodeDiagnostics {
     pub disk_full_in_seconds: Option<u64>,
     /// Whether its disk is too full to free the space of deleted data.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub reclaim_blocked: bool,
     pub tls: Exposure,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,11 +119,9 @@ pub struct NodeDiagnostics {
     pub idempotency: Option<IdempotencyKeys>,
     /// Its slowest link to each zone, for up to 16 zones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub round_trips: Vec<RoundTrip>,
     /// Up to 16 shards whose committed writes wait more than 10 seconds to be applied on it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub shards_behind: Vec<u32>,
     /// Present while files of its data directory are lost, and for an hour after it has restored them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -167,7 +159,6 @@ impl NodeDiagnostics {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct LostFiles {
     /// The path of one of them.
     pub file: String,
@@ -180,7 +171,6 @@ pub struct LostFiles {
 /// A process's file descriptors.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct OpenFiles {
     pub open: u64,
     pub limit: u64,
@@ -190,7 +180,6 @@ pub struct OpenFiles {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RoundTrip {
     pub peer: u64,
     pub ms: u64,
@@ -202,7 +191,6 @@ pub struct RoundTrip {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct IdempotencyKeys {
     /// The shards that it leads have evicted no key younger than this. At most 24 hours.
     pub window_seconds: u64,
@@ -229,11 +217,9 @@ pub struct Exposure {
     pub serve_address: Option<String>,
     /// Whether it takes the renewals that the cluster delivers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub takes_renewals: bool,
     /// The certificate of its CA and, from a node, those of an admin and of a backup job that expire first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub related: Vec<Certificate>,
 }
 
@@ -248,22 +234,17 @@ pub struct Certificate {
     /// Milliseconds since the Unix epoch.
     pub expires_ms: u64,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub subject: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub issuer: String,
     /// Such as `node`. Absent if it has none.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub role: String,
     /// Of an admin or a backup job: the IP address that used it last.
     #[serde(default, skip_serializing_if = "String::is_empty")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub used_from: String,
     /// Of an admin or a backup job: whether the cluster has a renewal that it has not used.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub is_renewed: bool,
     /// How long the certificate that expires at that time is valid in all.
     #[serde(default, skip_serializing_if = "Option::is_none")]

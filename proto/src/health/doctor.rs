@@ -70,7 +70,6 @@ impl Default for Report {
 
 /// What a router has served. An `Err` says why it did not.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Evidence {
     pub status: Result<ClusterDetails, String>,
     pub diagnostics: Result<Diagnostics, String>,
@@ -82,19 +81,6 @@ pub struct Evidence {
     pub certificate_expired: Option<bool>,
     /// Whether the caller refused the router's own certificate as expired.
     pub router_certificate_expired: bool,
-}
-
-impl Evidence {
-    pub fn new(status: Result<ClusterDetails, String>, diagnostics: Result<Diagnostics, String>) -> Self {
-        Self {
-            status,
-            diagnostics,
-            router_view: None,
-            tokens: None,
-            certificate_expired: None,
-            router_certificate_expired: false,
-        }
-    }
 }
 
 impl Report {

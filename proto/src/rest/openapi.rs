@@ -79,7 +79,6 @@ impl ToSchema for TransactOp {}
 
 /// A change of one document, as a CloudEvent 1.0.
 #[derive(ToSchema)]
-#[non_exhaustive]
 pub struct ChangeEvent {
     pub specversion: String,
     #[schema(rename = "type", schema_with = event_types)]
@@ -120,7 +119,6 @@ pub struct ChangeEvent {
 
 /// The versions of the document that an event carries.
 #[derive(ToSchema)]
-#[non_exhaustive]
 pub struct ChangeData {
     /// The document after the change. `null` if it was removed, or `images` is `none`.
     #[schema(required = true)]

@@ -124,13 +124,14 @@ async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<Cluster
     let errors = [status.as_ref().err(), diagnostics.as_ref().err()].into_iter().flatten();
     let expired = errors.filter_map(|error| certificate_expired(error.downcast_ref::<Error>()?)).max();
     let refused = status.as_ref().err().and_then(|error| error.downcast_ref::<Error>());
-    let has_expired_router = refused.is_some_and(router_certificate_expired);
-    let status = status.map_err(|error| if unreachable { explain(&error) } else { format!("{error:#}") });
-    let mut evidence = Evidence::new(status, diagnostics.map_err(|error| format!("{error:#}")));
-    evidence.certificate_expired = expired;
-    evidence.router_certificate_expired = has_expired_router;
-    evidence.router_view = view.ok();
-    evidence.tokens = tokens;
+    let evidence = Evidence {
+        router_certificate_expired: refused.is_some_and(router_certificate_expired),
+        certificate_expired: expired,
+        status: status.map_err(|error| if unreachable { explain(&error) } else { format!("{error:#}") }),
+        diagnostics: diagnostics.map_err(|error| format!("{error:#}")),
+        router_view: view.ok(),
+        tokens,
+    };
     let mut report =
         Report::of_cluster(&evidence, UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
     if optional && unreachable {

@@ -130,8 +130,7 @@ mod tests {
 
     #[test]
     fn a_node_has_room_again_once_it_has_restored_its_files() {
-        let mut diagnostics = NodeDiagnostics::default();
-        diagnostics.lost_files = Some(LostFiles::default());
+        let diagnostics = NodeDiagnostics { lost_files: Some(LostFiles::default()), ..Default::default() };
         let diagnostics = serde_json::to_string(&diagnostics).unwrap();
         let restored = wire::NodeReport { node: 1, disk_free_bytes: 1001, ..Default::default() };
         let lacking =

@@ -14,13 +14,12 @@ const COUNT_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(node: Arc<Node>) {
     loop {
-        let mut files = OpenFiles::default();
-        (files.open, files.limit) =
+        let (open, limit) =
             crate::base::blocking::run(recorder::open_files).await.ok().flatten().unwrap_or_default();
         // Before Linux 6.2, counting takes time for each file.
-        let pause = COUNT_EVERY * u32::try_from(1 + files.open / 10_000).unwrap_or(u32::MAX);
-        let is_near = files.open.saturating_mul(100) > files.limit.saturating_mul(USED_PERCENT_MAX);
-        *node.reports.open_files.lock() = is_near.then_some(files);
+        let pause = COUNT_EVERY * u32::try_from(1 + open / 10_000).unwrap_or(u32::MAX);
+        let is_near = open.saturating_mul(100) > limit.saturating_mul(USED_PERCENT_MAX);
+        *node.reports.open_files.lock() = is_near.then_some(OpenFiles { open, limit });
         if node.stop.run_until_cancelled(tokio::time::sleep(pause)).await.is_none() {
             return;
         }

@@ -41,7 +41,6 @@ const PARALLEL_MAX: usize = 32;
 
 /// Why a call failed.
 #[derive(Debug, Clone, thiserror::Error)]
-#[non_exhaustive]
 pub enum BackupError {
     /// Only a new full backup can follow.
     #[error("the cluster no longer has all changes since the last backup")]

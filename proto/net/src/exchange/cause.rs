@@ -7,7 +7,6 @@ const KEY: &str = "borough-cause";
 
 /// Why a node has refused a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Cause {
     /// The caller's own certificate is revoked.
     CallerRevoked,

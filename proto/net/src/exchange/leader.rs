@@ -17,7 +17,6 @@ const BUSY_PAUSES: Backoff = Backoff { max: Duration::from_secs(1), ..PAUSES };
 
 /// Why the next replica has to be tried.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Failure {
     /// The node does not lead, or cannot serve the call now.
     Refused(Fault),

@@ -56,7 +56,6 @@ const SILENCE_MIN: Duration = Duration::from_millis(500);
 
 /// Who makes the calls. Routers and clients get a retry budget, hedged reads and the breaker for silent nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Caller {
     /// No overload control: the call finishes work that was already admitted.
     #[default]

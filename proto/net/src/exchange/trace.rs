@@ -45,7 +45,6 @@ pub fn is_enabled() -> bool {
 
 /// Identifies a span within a trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Context {
     pub trace_id: u128,
     pub span_id: u64,
@@ -125,7 +124,6 @@ pub enum SpanKind {
 
 /// The contents of a span.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct SpanData {
     pub name: String,
     pub kind: SpanKind,

@@ -6,7 +6,6 @@ use std::io;
 use rustls::CertificateError;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum BadCertificate {
     /// No trusted CA has issued it.
     UnknownIssuer,

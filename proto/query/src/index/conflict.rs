@@ -6,7 +6,6 @@ const OLDEST_DECIDES: &str = "so all queries compare it as its oldest index does
 
 /// A field that two indexes define differently.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Conflict {
     pub field: String,
     /// No value fits both indexes. Otherwise they disagree only on case, or on whether a string is a time.

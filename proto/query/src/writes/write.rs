@@ -40,7 +40,6 @@ pub const TTL_NONE_MS: u64 = u64::MAX;
 
 /// What a request does to one document.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum Change {
     Put(Bytes),
     Patch(Bytes),

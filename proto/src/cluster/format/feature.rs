@@ -5,7 +5,6 @@ use crate::{ClusterMap, wire};
 
 /// A capability, or a change of behaviour, that starts with some data format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Feature {
     // Documents and queries
     /// `:query`, and the expressions that it shares with the `if` of a write.

@@ -29,10 +29,24 @@ fn healthy() -> Value {
     })
 }
 
+fn bare_evidence(
+    status: Result<ClusterDetails, String>,
+    diagnostics: Result<Diagnostics, String>,
+) -> Evidence {
+    Evidence {
+        status,
+        diagnostics,
+        router_view: None,
+        tokens: None,
+        certificate_expired: None,
+        router_certificate_expired: false,
+    }
+}
+
 fn evidence(cluster: &Value) -> Evidence {
     let status = serde_json::from_value(cluster["status"].clone()).unwrap();
     let mut evidence =
-        Evidence::new(Ok(status), Ok(serde_json::from_value(cluster["found"].clone()).unwrap()));
+        bare_evidence(Ok(status), Ok(serde_json::from_value(cluster["found"].clone()).unwrap()));
     let token = Token { expires: cluster["expires"].as_str().map(str::to_owned), ..Token::default() };
     evidence.tokens = Some((TokenList { items: vec![token] }, cluster["required"] == true));
     evidence
@@ -265,7 +279,7 @@ fn a_machine_of_serve_gets_one_warning_with_its_own_commands() {
 
 #[test]
 fn an_expired_https_certificate_is_named_instead_of_the_routers_address() {
-    let unanswered = Evidence::new(Err("refused".into()), Err("refused".into()));
+    let unanswered = bare_evidence(Err("refused".into()), Err("refused".into()));
     let evidence = Evidence { router_certificate_expired: true, ..unanswered };
     let findings = Report::of_cluster(&evidence, DAY_MS).findings;
     assert!(findings[0].fix.contains("`borough cert renew`"), "{findings:?}");
@@ -279,7 +293,7 @@ fn the_words_of_an_error_do_not_count() {
         ("timed out", None, false),
     ] {
         let evidence =
-            Evidence { certificate_expired, ..Evidence::new(Err(error.into()), Err(error.into())) };
+            Evidence { certificate_expired, ..bare_evidence(Err(error.into()), Err(error.into())) };
         let findings = Report::of_cluster(&evidence, DAY_MS).findings;
         assert_eq!(findings[0].problem.contains("node certificates have expired"), expected, "{findings:?}");
     }

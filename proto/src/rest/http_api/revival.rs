@@ -14,7 +14,6 @@ pub struct Revive {
     pub nodes: Vec<u64>,
     /// A shard without an intact replica starts empty.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub allow_empty: bool,
 }
 

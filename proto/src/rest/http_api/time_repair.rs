@@ -14,7 +14,6 @@ pub struct RepairTime {
     /// Documents that have at most this long left by the wrong time keep only that. The others keep their expiry time,
     /// as do those with more left than the error. One hour if absent.
     #[serde(default = "hour_ms")]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub ttl_max_ms: u64,
 }
 
@@ -42,7 +41,6 @@ pub struct TimeRepairPlan {
     pub shards: Vec<u32>,
     /// Whether tokens that were created at a future time start their lifetime again.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(required = false))]
     pub repairs_tokens: bool,
     /// The id of a repair that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -67,8 +67,7 @@ pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
             item.writes_per_second += rate.writes_per_second;
         }
     }
-    let mut hot = HotKeys::default();
-    (hot.items, hot.unreachable) = (items.into_values().collect(), unreachable);
+    let mut hot = HotKeys { items: items.into_values().collect(), unreachable };
     let rate = |item: &HotKey| item.reads_per_second + item.writes_per_second;
     hot.items.sort_by(|a, b| rate(b).total_cmp(&rate(a)));
     hot.items.truncate(HOT_KEYS_MAX);
@@ -94,14 +93,15 @@ pub async fn diagnostics(call: &Call<'_>) -> Result<Response, Refusal> {
 
 pub(super) async fn collect(call: &Call<'_>) -> Result<Diagnostics, Refusal> {
     let (nodes, unreachable) = ask_all(call, diagnose).await?;
-    let mut report = Diagnostics::default();
-    report.router_version = env!("CARGO_PKG_VERSION").to_owned();
-    report.router_build = recorder::build();
-    report.data_format = Some(format::of(&*call.map_of_any_format().await?));
-    report.router_tls = recorder::exposure();
-    report.router_clock_ms = Some(borough_proto::cluster::token::now_ms());
-    (report.nodes, report.unreachable) = (nodes.into_values().collect(), unreachable);
-    Ok(report)
+    Ok(Diagnostics {
+        router_version: env!("CARGO_PKG_VERSION").to_owned(),
+        router_build: recorder::build(),
+        data_format: Some(format::of(&*call.map_of_any_format().await?)),
+        router_tls: recorder::exposure(),
+        router_clock_ms: Some(borough_proto::cluster::token::now_ms()),
+        nodes: nodes.into_values().collect(),
+        unreachable,
+    })
 }
 
 async fn diagnose(channel: FencedChannel) -> Option<NodeDiagnostics> {

@@ -32,11 +32,15 @@ pub async fn findings(call: &Call<'_>) -> Result<Response, Refusal> {
     let refusals = [status.as_ref().err(), found.as_ref().err()];
     let expired = refusals.into_iter().flatten().any(Refusal::blames_expired_certificate);
     let detail = |refusal: Refusal| refusal.problem().detail.clone();
-    let mut evidence = Evidence::new(status.map_err(detail), found.map_err(detail));
-    evidence.certificate_expired = Some(expired);
-    evidence.router_view = view.ok().map(|view| view.base);
     let tokens = tokens.ok().filter(|_| call.caller.has(Right::Admin));
-    evidence.tokens = tokens.map(|tokens| (tokens, call.app.requires_tokens()));
+    let evidence = Evidence {
+        status: status.map_err(detail),
+        diagnostics: found.map_err(detail),
+        router_view: view.ok().map(|view| view.base),
+        tokens: tokens.map(|tokens| (tokens, call.app.requires_tokens())),
+        certificate_expired: Some(expired),
+        router_certificate_expired: false,
+    };
     redact::respond(call, serde_json::to_vec(&Report::of_cluster(&evidence, now_ms())).unwrap_or_default())
 }
 

@@ -39,9 +39,7 @@ pub async fn mark(call: &Call<'_>, id: u64) -> Result<Response, Refusal> {
     }
     while let Some(result) = calls.next().await {
         if let Ok(Ok(reply)) = result {
-            let mut marker = Marker::default();
-            marker.index = reply.into_inner().index;
-            return Ok(json_value(StatusCode::OK, &marker));
+            return Ok(json_value(StatusCode::OK, &Marker { index: reply.into_inner().index }));
         }
     }
     Err(Refusal::new(

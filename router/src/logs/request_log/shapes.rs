@@ -60,9 +60,7 @@ impl Shapes {
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.is_recent(now));
         entries.sort_by_key(|entry| Reverse(entry.took));
-        let mut list = QueryShapes::default();
-        list.items = entries.iter().map(|entry| entry.shape.clone()).collect();
-        list
+        QueryShapes { items: entries.iter().map(|entry| entry.shape.clone()).collect() }
     }
 }
 

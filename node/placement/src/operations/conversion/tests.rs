@@ -110,10 +110,8 @@ async fn it_starts_only_if_every_node_is_up_and_has_room() {
 #[tokio::test(start_paused = true)]
 async fn idempotency_keys_count_for_the_room_and_the_progress() {
     let mut cluster = Cluster::new();
-    let mut keys = IdempotencyKeys::default();
-    keys.bytes = 4 * GIB;
-    let mut diagnostics = NodeDiagnostics::default();
-    diagnostics.idempotency = Some(keys);
+    let keys = IdempotencyKeys { bytes: 4 * GIB, ..Default::default() };
+    let diagnostics = NodeDiagnostics { idempotency: Some(keys), ..Default::default() };
     let replica = |meta, engine: StorageEngine| wire::ReplicaReport {
         meta,
         engine: engine.into(),

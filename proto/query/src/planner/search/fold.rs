@@ -10,7 +10,6 @@ use crate::planner::aggregate::Groups;
 
 /// The state of one reply. Each match is added once, and the reader combines the replies.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub enum Fold {
     Sort(Sorter),
     Aggregate(Groups),

@@ -93,7 +93,6 @@ pub fn deletions(positions: &[usize], units: &[wire::Unit]) -> Option<Part> {
 
 /// A batch on its way. Send the claim, if there is one, then each part, and [`fill`](Self::fill) in the replies.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Batch<'a> {
     info: &'a CollectionInfo,
     /// In request order. Writes that are not valid have their result already.

@@ -12,7 +12,6 @@ use super::status::{Named, Refused};
 
 /// Where the documents are deleted.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum Scope<'a> {
     Collection(&'a CollectionInfo),
     /// The collections in the sender's map.

@@ -22,7 +22,6 @@ pub const UNDONE_IN_PART: u32 = 2;
 
 /// An operation that was not applied.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Refused {
     pub problem: Problem,
     /// The version of the document that failed the precondition, or 0.
@@ -205,7 +204,6 @@ impl<'a> Named<'a> {
 
 /// The result of one write of a batch or a transaction.
 #[derive(Debug, Clone)]
-#[non_exhaustive]
 pub struct Item {
     pub id: String,
     pub sort: Option<String>,

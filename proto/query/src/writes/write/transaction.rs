@@ -44,7 +44,6 @@ pub fn resolve_ids(ops: &mut [TransactionOp], partition: Option<&str>) -> Result
 
 /// A transaction on its way. Send the claim, if there is one, then the unit, and [`conclude`](Self::conclude).
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Transaction {
     /// With their collections' names.
     sent: Vec<(String, Item)>,
