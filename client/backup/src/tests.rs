@@ -399,12 +399,12 @@ fn a_cut_keeps_the_meaning_of_rules_and_indexes() {
     let map = wire::ClusterMap { indexes: vec![index.clone()], ..Default::default() };
     let json = serde_json::to_string(&Collection::new(&info, &map)).unwrap();
     let read: Collection = serde_json::from_str(&json).unwrap();
-    assert_eq!((read.info(), read.indexes[0].info(0), read.data_format()), (info, index, 5));
+    assert_eq!((read.info(), read.indexes[0].info(0), read.data_format()), (info, index, 7));
 }
 
 #[test]
 fn a_cut_keeps_the_folding_of_an_index_and_names_only_the_new_one() {
-    for (folds_unicode, format) in [(false, 2), (true, 8)] {
+    for (folds_unicode, format) in [(false, 7), (true, 8)] {
         let field =
             wire::IndexField { path: "a".into(), ignore_case: true, folds_unicode, ..Default::default() };
         let index = wire::IndexInfo { fields: vec![field], ..Default::default() };
@@ -428,7 +428,7 @@ fn a_cut_keeps_references_apart_from_indexes() {
     let json = serde_json::to_string(&Collection::new(&source, &map)).unwrap();
     let read: Collection = serde_json::from_str(&json).unwrap();
     assert_eq!(Vec::from_iter(read.definitions()), map.indexes);
-    assert_eq!((read.indexes.len(), &read.references[0].definition, read.data_format()), (0, &definition, 6));
+    assert_eq!((read.indexes.len(), &read.references[0].definition, read.data_format()), (0, &definition, 7));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub fn event(time_ms: u64, kind: &str, subject: &str, message: &str) -> ClusterE
     remove_ids(event)
 }
 
-/// Nodes of 0.3 and earlier name the documents that block an index build, and pass those events on in an upgrade.
+/// No event may name the documents that block an index build, as stored ones from before release 0.4 do.
 fn remove_ids(mut event: ClusterEvent) -> ClusterEvent {
     let kept = without_ids(&event.message).len();
     event.message.truncate(kept);

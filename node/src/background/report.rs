@@ -240,7 +240,6 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         conversion: node.reports.conversion.lock().clone(),
         purge: node.reports.purge.lock().clone(),
         disk_level: node.disk.level().into(),
-        disk_used_bytes: node.disk.wal.disk_bytes(),
         cache_bytes: node.cache.bytes(),
         cache_hit_ratio: node.cache.hit_ratio(),
         replicas: replicas.collect(),

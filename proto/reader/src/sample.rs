@@ -70,7 +70,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 break;
             }
             let replies = timeout_at(until, self.scatter(&scans)).await.ok()?.ok()?;
-            sample.is_complete = replies.iter().all(|(_, reply)| reply.selected && reply.resume.is_none());
+            sample.is_complete = replies.iter().all(|(_, reply)| reply.resume.is_none());
             let items = replies.into_iter().flat_map(|(_, reply)| reply.items);
             sample.matches.extend(items.filter_map(|item| item.document));
         }

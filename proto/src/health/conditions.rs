@@ -22,13 +22,13 @@ pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
 pub use token::{first_token_expiry_ms, of_tokens};
 
 /// What follows the number of documents that block an index build, if it is 1. Never reword it, because stored events and
-/// older nodes use these words.
+/// release 0.7 use these words.
 pub const DOCUMENT_NEEDS_REPAIR: &str = "document needs repair";
 /// The same for any other number.
 pub const DOCUMENTS_NEED_REPAIR: &str = "documents need repair";
 
 /// `text` up to where an index build names the documents that block it. Those are the only ids in the status, its
-/// conditions and the events. It goes by the wording, because older nodes and stored events have nothing else.
+/// conditions and the events. It goes by the wording, because release 0.7 and stored events have nothing else.
 pub fn without_ids(text: &str) -> &str {
     let end = |phrase: &str| text.find(phrase).map(|start| start + phrase.len());
     let first = [DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR].into_iter().filter_map(end).min();

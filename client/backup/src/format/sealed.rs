@@ -33,9 +33,9 @@ struct Sealed {
     collections: Vec<Collection>,
     restoring: Vec<String>,
     subscriptions: Option<Vec<Subscription>>,
-    /// It is here because release 0.4 would compute the readable part's checksum without it.
+    /// It is here because the readable part's checksum does not cover it.
     times_ahead: Option<Positions>,
-    /// It is here for the same reason, with release 0.6. The cut keeps a readable copy for listings.
+    /// It is here for the same reason. The cut keeps a readable copy for listings.
     #[serde(default)]
     restores: Restores,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -62,7 +62,7 @@ impl Head {
             mac: _,
         } = self;
         let covered = serde_json::json!([chain, cluster, started_ms, start, ranges, subscriptions, bridge]);
-        // Release 0.6 knows no gap, and must be able to continue a chain without one.
+        // Stored MACs of chains without a gap do not include the field.
         let covered = if gap.is_some() { serde_json::json!([covered, gap]) } else { covered };
         keys.mac(covered.to_string().as_bytes())
     }

@@ -255,7 +255,6 @@ impl<'a> Forward<'a> {
             let mut resume = Some(scan.start.clone());
             while let Some(start) = resume {
                 let part = self.rows(shard, wire::IndexScan { hashes, start, ..scan.clone() }).await?;
-                total.selected &= part.selected;
                 (total.count, resume) = (total.count + part.count, part.resume);
             }
         }
@@ -292,7 +291,6 @@ impl<'a> Forward<'a> {
         for (shard, hashes) in self.within(scan.hashes) {
             let mut part = self.rows(shard, wire::IndexScan { hashes, ..scan.clone() }).await?;
             wire::PathCheck::merge(&mut all.checks, std::mem::take(&mut part.checks));
-            all.selected &= part.selected;
             all.rows_read += part.rows_read;
             all.bytes_read += part.bytes_read;
             folds &= part.folded;

@@ -27,7 +27,6 @@ pub fn condition(text: &str) -> Result<Expression, Problem> {
 /// Parses an `if` on a document of `collection`, and refuses one that compares an indexed array with a single value.
 pub(crate) fn condition_in(map: &ClusterMap, collection: u32, text: &str) -> Result<Expression, Problem> {
     let parsed = condition(text)?;
-    parsed.check_format(borough_proto::cluster::format::of(map), "if")?;
     arrays::misuse(map, collection, &parsed)
         .map_or(Ok(parsed), |detail| Err(Invalid::new("if", detail).into()))
 }

@@ -1,6 +1,6 @@
 //! Which data format an index needs.
 
-use super::Feature;
+use super::{Feature, OLDEST};
 use crate::data::field_path;
 use crate::wire;
 
@@ -49,22 +49,9 @@ impl wire::IndexInfo {
         self.reference.is_some() && self.fields.iter().any(|field| field_path::has_each(&field.path))
     }
 
-    /// The oldest data format whose nodes, routers and backup jobs understand it.
+    /// The oldest served data format whose nodes, routers and backup jobs understand it.
     pub fn format(&self) -> u32 {
-        if self.fields.iter().any(|field| field.folds_unicode) {
-            Feature::UnicodeFolding.format()
-        } else if self.refers_through_array() {
-            Feature::ReferenceArrays.format()
-        } else if self.reference.is_some() {
-            Feature::References.format()
-        } else if self.has_words() {
-            Feature::Words.format()
-        } else if self.is_extended() {
-            Feature::ExtendedIndexes.format()
-        } else if self.is_plain() {
-            Feature::Indexes.format()
-        } else {
-            Feature::IndexOptions.format()
-        }
+        let folds_unicode = self.fields.iter().any(|field| field.folds_unicode);
+        if folds_unicode { Feature::UnicodeFolding.format() } else { OLDEST }
     }
 }

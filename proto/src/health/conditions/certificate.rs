@@ -51,7 +51,6 @@ pub fn add_missing(raised: &mut Vec<Condition>, more: impl IntoIterator<Item = C
     }
 }
 
-/// A process before release 0.6 does not name the issuer.
 fn has_other_issuer(certificate: &Certificate) -> bool {
     !certificate.issuer.is_empty() && !certificate.issuer.starts_with(CA_NAME)
 }

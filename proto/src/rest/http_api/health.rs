@@ -70,7 +70,7 @@ pub struct ClusterDetails {
 }
 
 impl ClusterDetails {
-    /// The reported conditions or, for an older cluster, those that follow from its nodes, shards and operations.
+    /// The reported conditions or, if it has none, those that follow from its nodes, shards and operations.
     pub fn conditions_at(&self, now_ms: u64) -> Vec<Condition> {
         self.conditions
             .clone()
