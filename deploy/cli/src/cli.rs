@@ -28,7 +28,7 @@ pub use backup::{
 };
 pub use bench::BenchArgs;
 pub use borough_proto::text::secret::Secret;
-pub use borough_transfer::cli::{ColumnType, DecimalMark, ExportArgs, Format, ImportArgs, Target};
+pub use borough_transfer::cli::{ExportArgs, ImportArgs, Target};
 pub use data::{
     CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs,
     QuotaArgs, UpdateArgs, WriteArgs,

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::snapshot::Instance;
 use borough_proto::wire::{self, Fault};
 use borough_state::index::{HiddenSearch, Index, with_released_claims};
@@ -13,6 +12,7 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use crate::base::pace::StepSize;
+use crate::base::pause::Pause;
 use crate::node::{Admission, Node};
 use crate::transactions::{Host, Leader, backfill, background_deadline, claims, scan};
 

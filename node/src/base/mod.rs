@@ -10,4 +10,5 @@ pub mod environment;
 pub(crate) mod fault;
 pub(crate) mod opening;
 pub(crate) mod pace;
+pub(crate) mod pause;
 pub(crate) mod registry;

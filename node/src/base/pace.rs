@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use self::latency::{Latency, Verdict};
 pub(crate) use self::step::StepSize;
-use borough_node_storage::pause::Pause;
+use crate::base::pause::Pause;
 
 /// How often the share is adjusted during background work.
 const WINDOW: Duration = Duration::from_millis(100);

@@ -5,12 +5,12 @@
 
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::StoreError;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use crate::base::blocking;
+use crate::base::pause::Pause;
 
 /// The pause after a drain. It is capped for slow disks, because buffers keep filling.
 const PAUSE: Pause = Pause { times: 3, min: Duration::ZERO, max: Duration::from_millis(200) };

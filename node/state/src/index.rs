@@ -19,15 +19,13 @@ use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
-pub use query::Cursor;
-pub use query::Watch;
+pub use query::{Cursor, Watch};
 pub(crate) use references::{Cascaded, Notes};
 pub use references::{HiddenSearch, Survey};
 pub(crate) use rows::owner_of_row;
 pub use select::{Merge, Selector};
 pub use tally::Tallies;
-pub use tasks::with_released_claims;
-pub use tasks::{next_backfill, progress, released_claims, violations};
+pub use tasks::{next_backfill, progress, released_claims, violations, with_released_claims};
 
 use borough_node_storage::store::StoreError;
 

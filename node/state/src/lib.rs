@@ -61,8 +61,7 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use apply::effort::OpEffort;
-pub use apply::outcome::excess_returns;
-pub use apply::outcome::{OUTCOME_BYTES_MAX, outcome_fits};
+pub use apply::outcome::{OUTCOME_BYTES_MAX, excess_returns, outcome_fits};
 pub use apply::reads::keys_read_by;
 pub use apply::validate::{OPS_MAX, UNITS_MAX, validate};
 pub use apply::{Applied, Apply, Memory, begin, resume};

@@ -10,6 +10,5 @@ pub mod fault;
 pub mod identity;
 pub mod keeper;
 pub mod migrate;
-pub mod pause;
 pub mod store;
 pub mod wal;

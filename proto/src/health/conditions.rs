@@ -17,8 +17,7 @@ mod token;
 pub use cluster::of_status;
 pub use impact::Impact;
 pub use node::{of_node, slow_link_flags};
-pub use quorum::LOST_SHARD_REMEDY;
-pub use quorum::{LOST_QUORUM_REMEDY, lost_quorum};
+pub use quorum::{LOST_QUORUM_REMEDY, LOST_SHARD_REMEDY, lost_quorum};
 pub use token::{first_token_expiry_ms, of_tokens};
 
 /// What follows the number of documents that block an index build, if it is 1. Never reword it, because stored events and

@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use borough_node_storage::fault::crash;
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::{ConvertibleEngine, SpaceConversion, SpaceId, StoreError};
 use borough_placement::operations::conversion::shortage;
 use borough_proto::wire;
@@ -22,6 +21,7 @@ use tokio::time::Instant;
 use crate::background::housekeeping::{reserve_on_sled, stored_bytes};
 use crate::background::ticker;
 use crate::base::config::EngineKind;
+use crate::base::pause::Pause;
 use crate::node::{Disk, Node, Reports};
 use crate::raft::Group;
 

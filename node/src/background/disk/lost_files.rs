@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::Engine as _;
 
 use crate::background::ticker;
+use crate::base::pause::Pause;
 use crate::node::{Disk, Node};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);

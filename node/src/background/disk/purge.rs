@@ -20,13 +20,13 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::StoreError;
 use borough_proto::{ClusterMap, ReplicaId, wire};
 use borough_state::maintenance::leftovers;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use self::progress::ReplicaProgress;
+use crate::base::pause::Pause;
 use crate::node::Node;
 use crate::raft::Group;
 use crate::shard::Shard;

@@ -11,12 +11,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_node_storage::store::{Engine as _, Space as _, SpaceId};
 use borough_proto::ReplicaId;
 use borough_proto::cluster::shard_count;
 use tokio::time::Instant;
 
+use crate::base::pause::Pause;
 use crate::base::registry::Standing;
 use crate::node::Node;
 use crate::shard::Shard;

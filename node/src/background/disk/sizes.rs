@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use borough_node_storage::pause::Pause;
 use borough_proto::{ReplicaId, ShardId};
 use borough_state::documents::size::Uncounted;
 use tokio::time::{Instant, sleep};
 
+use crate::base::pause::Pause;
 use crate::node::Node;
 use crate::shard::Shard;
 

@@ -25,8 +25,7 @@ mod budget;
 mod tests;
 
 pub(crate) use allowance::Credit;
-pub use allowance::keep_at_most;
-pub use allowance::{Allowance, scope};
+pub use allowance::{Allowance, keep_at_most, scope};
 pub use amount::{Amount, Limit, SMALL_BYTES_MAX};
 pub use available::available;
 pub use budget::{MemoryBudget, Reservation, Rule, wait_until};
