@@ -75,8 +75,8 @@ pub struct Worker<'a> {
     draining: tokio::sync::Mutex<()>,
     /// The last run succeeded.
     succeeded: bool,
-    /// When a chain's files were last checked.
-    checked: tokio::sync::Mutex<Instant>,
+    /// When a chain's files are checked again.
+    next_check: tokio::sync::Mutex<Instant>,
     /// The last cut that this worker has stored.
     stored: Option<CutSummary>,
     /// The next run is early because of a restore.
@@ -99,7 +99,7 @@ impl<'a> Worker<'a> {
             pipeline: Pipeline::new(storage),
             draining: tokio::sync::Mutex::default(),
             succeeded: false,
-            checked: Instant::now().into(),
+            next_check: Instant::now().into(),
             stored: None,
             follows_restore: false,
         }
@@ -290,10 +290,10 @@ impl<'a> Worker<'a> {
 
     /// The check reads every cut, and a bucket charges for each request. So a job repeats it only after a second per cut.
     async fn check_files(&self, chain: &Chain) -> Result<()> {
-        let mut checked = self.checked.lock().await;
-        if !self.succeeded || checked.elapsed().as_secs() >= chain.cuts.end - chain.cuts.start {
+        let mut next_check = self.next_check.lock().await;
+        if !self.succeeded || Instant::now() >= *next_check {
             retention::check_and_clean(self.storage, chain).await?;
-            *checked = Instant::now();
+            *next_check = Instant::now() + Duration::from_secs(chain.cuts.end - chain.cuts.start);
         }
         Ok(())
     }
