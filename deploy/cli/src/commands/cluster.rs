@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 
 use self::operations::admin;
 use crate::cli::{InitArgs, Target};
-use crate::exit::{print, say, warn};
+use crate::exit::{print, say};
 
 /// The default of `--replicas`.
 const REPLICAS: u32 = 3;
@@ -73,15 +73,14 @@ fn given_token(args: &InitArgs) -> Option<String> {
 /// Raises the data format.
 ///
 /// # Errors
-/// When a node is too old or down.
+/// When the router or a node is too old, or a node is down.
 pub async fn upgrade(target: Target) -> Result<()> {
     let FormatUpgrade { previous_format, format, .. } = admin(&target)?.upgrade_cluster().await?;
-    if format < CURRENT {
-        warn(&format!(
-            "this router is of an older release, and cannot raise the data format to {CURRENT}; upgrade it, and run \
-             this command again. Until then, nodes can still be rolled back to release 0.{format}"
-        ));
-    }
+    ensure!(
+        format >= CURRENT,
+        "this router is of an older release, and cannot raise the data format to {CURRENT}; upgrade it, and run this \
+         command again. Until then, nodes can still be rolled back to release 0.{format}"
+    );
     let done = if previous_format == format {
         format!("the data format is already {format}")
     } else {

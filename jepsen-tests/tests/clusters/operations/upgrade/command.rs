@@ -30,7 +30,7 @@ async fn the_command_waits_for_every_node_and_ends_rollback() -> Result<()> {
 
     // All nodes are old, including the meta leader.
     borough(new, "cluster upgrade", 1, &format!("is too old for data format {CURRENT}")).await?;
-    until(LIMIT, "the old router's answer", || borough(old, "cluster upgrade", 0, "cannot raise the data"))
+    until(LIMIT, "the old router's answer", || borough(old, "cluster upgrade", 1, "cannot raise the data"))
         .await?;
     for router in [old, new] {
         until(LIMIT, "a healthy cluster", || borough(router, "doctor", 0, "warning")).await?;
