@@ -98,7 +98,11 @@ impl BackupClient {
             watch.refresh();
         }
         let map = watch.map();
-        borough_proto::cluster::format::check_served(&map).map_err(BackupError::Unavailable)?;
+        borough_proto::cluster::format::check_served(&map).map_err(|why| {
+            BackupError::Unavailable(format!(
+                "if the nodes still run an older release, use its program. Otherwise {why}"
+            ))
+        })?;
         Ok(map)
     }
 
