@@ -84,7 +84,7 @@ impl Load {
         &self.plan.progress
     }
 
-    /// Writes every document once.
+    /// Writes every document once. A write that gets no answer is sent to the other servers.
     ///
     /// # Errors
     /// When a write is not answered as it should.
@@ -103,8 +103,11 @@ impl Load {
                         return Ok(());
                     }
                     let now = Instant::now();
-                    let give_up = now + worker.plan.timeout;
-                    worker.send(Kind::Put, &[key], Sending { since: now, measured: true, give_up }).await?;
+                    let attempts = u32::try_from(worker.plan.service.target_count())?;
+                    let give_up = now + worker.plan.timeout * attempts;
+                    worker
+                        .send(Kind::Put, &[key], Sending { since: now, measured: true, give_up, attempts })
+                        .await?;
                 }
             });
         }
@@ -160,6 +163,7 @@ impl Load {
             plan: Arc::clone(&self.plan),
             mix: self.options.mix.clone(),
             connection: Connection::new(target.clone()),
+            server: number,
             rng: StdRng::seed_from_u64(seed),
             record: record.clone(),
         })
@@ -221,6 +225,8 @@ struct Sending {
     measured: bool,
     /// No answer is waited for from here on, nor longer than the timeout.
     give_up: Instant,
+    /// How many servers may be tried. A measurement tries one, so that its report has every failure.
+    attempts: u32,
 }
 
 /// A connection and what became of its requests.
@@ -228,6 +234,8 @@ struct Worker {
     plan: Arc<Plan>,
     mix: Mix,
     connection: Connection,
+    /// Selects the connection's server. It advances whenever a request gets no answer.
+    server: usize,
     rng: StdRng,
     record: Shared,
 }
@@ -239,7 +247,8 @@ impl Worker {
             if now >= times.end {
                 return Ok(());
             }
-            let sending = Sending { since: now, measured: now >= times.first, give_up: times.give_up };
+            let sending =
+                Sending { since: now, measured: now >= times.first, give_up: times.give_up, attempts: 1 };
             self.send_any(sending).await?;
         }
     }
@@ -255,7 +264,7 @@ impl Worker {
             }
             // What the warm-up could not send is no debt of what is measured.
             if measured || now < times.first {
-                self.send_any(Sending { since: due, measured, give_up: times.give_up }).await?;
+                self.send_any(Sending { since: due, measured, give_up: times.give_up, attempts: 1 }).await?;
             }
         }
         Ok(())
@@ -269,14 +278,25 @@ impl Worker {
     }
 
     async fn send(&mut self, kind: Kind, keys: &[u64], sending: Sending) -> Result<()> {
-        let (plan, Sending { since, measured, give_up }) = (&self.plan, sending);
+        let (plan, Sending { since, measured, give_up, mut attempts }) = (&self.plan, sending);
         let template = plan.service.template(kind).context("no such request")?;
         let fill = Fill { keys, value_bytes: plan.value_bytes, random: self.rng.random() };
-        let target = self.connection.target();
-        let request = plan.service.request(template, target, &fill).context("cannot build a request")?;
         let expect = template.expect().filter(|_| !plan.may_be_absent);
-        let patience = plan.timeout.min(give_up.saturating_duration_since(Instant::now()));
-        let answer = self.connection.send(request, expect.is_some(), patience).await;
+        let answer = loop {
+            let target = self.connection.target();
+            let request = plan.service.request(template, target, &fill).context("cannot build a request")?;
+            let patience = plan.timeout.min(give_up.saturating_duration_since(Instant::now()));
+            let answer = self.connection.send(request, expect.is_some(), patience).await;
+            if answer.is_err() {
+                self.server += 1;
+                let next = plan.service.target(self.server).context("no server to benchmark")?;
+                self.connection = Connection::new(next.clone());
+            }
+            attempts -= 1;
+            if answer.is_ok() || attempts == 0 {
+                break answer;
+            }
+        };
         let latency = since.elapsed();
         if measured && matches!(answer, Ok(Answer { status: StatusCode::SERVICE_UNAVAILABLE, .. })) {
             self.record.lock().refused(latency);

@@ -111,6 +111,10 @@ impl Service {
         }
     }
 
+    pub(crate) fn target_count(&self) -> usize {
+        self.targets.len()
+    }
+
     /// Where connection `number` goes: they take the targets in turn.
     pub fn target(&self, number: usize) -> Option<&Target> {
         self.targets.get(number % self.targets.len().max(1))

@@ -179,6 +179,18 @@ async fn a_dead_router_ends_the_run_in_time_with_a_reason() {
 }
 
 #[tokio::test]
+async fn connections_leave_a_silent_router() {
+    let mut tasks = JoinSet::new();
+    let silent = serve(&mut tasks, |_, _| std::future::pending()).await;
+    let working = serve(&mut tasks, |_, _| async { StatusCode::OK }).await;
+    let options = Options { keys: 5, connections: 1, warm_up: 0.0, seconds: 3.0, timeout: 1.0, ..short() };
+    let load = Load::new(Service::borough(&[silent, working], "users").unwrap(), options).unwrap();
+    assert_eq!(load.preload().await.unwrap().all.requests, 5);
+    let report = load.measure().await.unwrap();
+    assert!(report.failed() > 0 && report.all.requests > 0, "{report}");
+}
+
+#[tokio::test]
 async fn an_answer_that_lacks_a_document_is_a_failure_and_what_is_done_is_counted() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
