@@ -7,12 +7,20 @@ use borough_client::{Client, ClientBuilder};
 use borough_proto::text::secret::Secret;
 use clap::{Args, ValueEnum};
 
-/// Which router a command talks to.
+/// The variable in which `borough serve` lists the routers of all machines.
+///
+/// `BOROUGH_ROUTER` keeps one URL there, for programs such as curl. A name closer to that one would stop a server of release
+/// 0.7, which takes it for a typo.
+pub const ALL_ROUTERS: &str = "BOROUGH_ALL_ROUTERS";
+
+/// Which routers a command talks to.
 #[derive(Debug, Clone, Args)]
 pub struct Target {
-    /// Router URL, http:// or https://
-    #[arg(long, env = "BOROUGH_ROUTER", default_value = "http://127.0.0.1:8080", value_name = "URL")]
-    pub router: String,
+    /// Router URLs, http:// or https://, separated by commas or repeated. If one fails, the others are used. Without this
+    /// flag, BOROUGH_ALL_ROUTERS replaces a BOROUGH_ROUTER that it contains
+    #[arg(long, env = "BOROUGH_ROUTER", default_value = "http://127.0.0.1:8080", value_name = "URL,...")]
+    #[arg(value_delimiter = ',')]
+    pub router: Vec<String>,
     /// Bearer token, if the cluster requires one. Prefer BOROUGH_TOKEN: other users can see command-line
     /// arguments
     #[arg(long, env = "BOROUGH_TOKEN", hide_env_values = true, value_name = "TOKEN")]
@@ -23,9 +31,34 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts a client with this router, token and CA.
+    /// Whether the command line has `--router`, which overrides every variable that names a cluster.
+    pub fn has_router_flag() -> bool {
+        let is_router = |argument: &str| argument == "--router" || argument.starts_with("--router=");
+        std::env::args_os().any(|argument| argument.to_str().is_some_and(is_router))
+    }
+
+    /// The URLs of all routers that the command may use.
+    pub fn routers(&self) -> Vec<String> {
+        let listed = std::env::var(ALL_ROUTERS).ok().filter(|_| !Self::has_router_flag()).unwrap_or_default();
+        let all: Vec<&str> = listed.split(',').map(str::trim).filter(|url| !url.is_empty()).collect();
+        let mut given: Vec<&str> = self.router.iter().map(|url| url.trim()).collect();
+        if given.iter().any(|url| !url.is_empty()) {
+            given.retain(|url| !url.is_empty());
+        }
+        // Otherwise `BOROUGH_ROUTER` has since been set to another cluster, or to a proxy.
+        let is_same_cluster = given.iter().all(|url| all.contains(url));
+        let urls = if is_same_cluster { all } else { given };
+        urls.into_iter().map(str::to_owned).collect()
+    }
+
+    /// Starts a client with these routers, token and CA.
     pub fn builder(&self) -> ClientBuilder {
-        let mut builder = Client::builder().router(&self.router);
+        self.builder_for(self.routers())
+    }
+
+    /// As [`Self::builder`], for exactly these `routers`.
+    pub fn builder_for(&self, routers: Vec<String>) -> ClientBuilder {
+        let mut builder = Client::builder().routers(routers);
         // An empty variable counts as unset.
         if let Some(path) = self.ca.as_ref().filter(|path| !path.is_empty()) {
             builder = builder.ca_file(path);

@@ -132,7 +132,7 @@ async fn cluster_name(client: &Client, args: &ImportArgs) -> Result<String> {
     match client.admin().status().await {
         Ok(status) => Ok(status.cluster_id),
         // Without the `admin` right, the address is the best name available.
-        Err(Error::Forbidden(_)) => Ok(args.target.router.clone()),
+        Err(Error::Forbidden(_)) => Ok(args.target.router.join(",")),
         Err(error) => Err(error.into()),
     }
 }

@@ -190,6 +190,8 @@ pub enum Command {
     /// for a response before its next request, which finds the maximum throughput. With --rate, requests follow
     /// a fixed schedule and latency counts from the scheduled time.
     ///
+    /// Connections are spread over the routers. One whose request gets no response moves to the next router.
+    ///
     /// Exits with 1 if any request failed. Remove the documents with `borough collection delete bench`.
     Bench(BenchArgs),
     #[command(flatten)]

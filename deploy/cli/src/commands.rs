@@ -29,10 +29,10 @@ pub mod tokens;
 /// Of one call, its retries included: longer than an election, short for a person.
 const DEADLINE: Duration = Duration::from_secs(5);
 
-/// A client of the router that the command line names.
+/// A client of the routers that the command line names.
 ///
 /// # Errors
-/// When that is no URL.
+/// When one is no URL.
 fn client(target: &Target) -> Result<Client> {
     Ok(target.builder().deadline(DEADLINE).build()?)
 }

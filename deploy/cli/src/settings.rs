@@ -38,6 +38,7 @@ const UNSET: &str = "auto";
 /// Variables with the prefix that are no settings of a service but options of the command line.
 const ENV_RESERVED: &[&str] = &[
     "BOROUGH_ROUTER",
+    borough_transfer::cli::ALL_ROUTERS,
     "BOROUGH_TOKEN",
     "BOROUGH_CA",
     "BOROUGH_CERT_DIR",

@@ -81,6 +81,24 @@ fn a_router_that_does_not_answer_is_a_failure_with_1() {
 }
 
 #[test]
+fn the_list_of_all_routers_replaces_only_a_variable_that_it_contains() {
+    // The error names the first URL that cannot be used.
+    for (flags, variable, named) in [
+        ("", "ftp://member", "ftp://listed"),
+        ("", "ftp://elsewhere", "ftp://elsewhere"),
+        ("", "http://127.0.0.1:1, ftp://second", "ftp://second"),
+        ("--router ftp://member", "ftp://member", "ftp://member"),
+        ("--router http://127.0.0.1:1 --router=ftp://second", "ftp://member", "ftp://second"),
+        ("--router http://127.0.0.1:1,ftp://second", "ftp://member", "ftp://second"),
+    ] {
+        let args: Vec<_> = ["get", "users", "1"].into_iter().chain(flags.split_whitespace()).collect();
+        let env = [("BOROUGH_ROUTER", variable), ("BOROUGH_ALL_ROUTERS", "ftp://listed,ftp://member")];
+        let said = stderr(&borough(&args, &env));
+        assert!(said.contains(&format!("{named:?} is not")), "{flags}, {variable}: {said}");
+    }
+}
+
+#[test]
 fn the_dry_run_of_an_import_contacts_no_cluster() {
     let (router, dir) = (std::net::TcpListener::bind("127.0.0.1:0").unwrap(), tempfile::tempdir().unwrap());
     let (url, file) = (format!("http://{}", router.local_addr().unwrap()), dir.path().join("users.csv"));

@@ -161,7 +161,6 @@ class Serve(NetworkTest):
         shards = self.shards()
         self.kill(1)
         self.reader.machines[address(1)].shell("rm -r /tmp/*")
-        self.computer.env["BOROUGH_ROUTER"] = f"https://{address(2)}:8080"
         self.reader.follow(steps("Replace a machine", n3=1, n4=1))
         self.wait_until_whole(1, 2, 4)
         self.assertEqual(self.shards(), shards)

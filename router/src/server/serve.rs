@@ -15,6 +15,7 @@ use borough_net::exchange::pool::{Caller, PoolSettings};
 use borough_net::exchange::{ForwardSettings, Forwarder};
 use borough_net::listen::Listener;
 use borough_net::metrics::recorder;
+use borough_proto::NodeId;
 use borough_proto::wire::NodeState;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
@@ -71,6 +72,11 @@ impl Handle {
     /// The epoch of the router's cluster map.
     pub fn epoch(&self) -> u64 {
         self.0.forwarder.watch().map().epoch()
+    }
+
+    /// The URL that the router in another `node` advertises, while that node responds.
+    pub fn url_of(&self, node: NodeId) -> Option<String> {
+        self.0.forwarder.pool().router_url(node).map(Arc::unwrap_or_clone)
     }
 }
 

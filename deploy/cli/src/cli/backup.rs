@@ -315,10 +315,7 @@ impl NodeAccess {
     /// Empty if the router is to be asked.
     pub(crate) fn addresses(&self) -> Vec<String> {
         // A flag overrides a variable. Otherwise `restore --router NEW` could write to the variable's cluster.
-        let is_router = |argument: &str| argument == "--router" || argument.starts_with("--router=");
-        if !self.nodes.is_empty()
-            || std::env::args_os().any(|argument| argument.to_str().is_some_and(is_router))
-        {
+        if !self.nodes.is_empty() || Target::has_router_flag() {
             return self.nodes.clone();
         }
         // A router reads the same variable, which may also be a list in brackets.

@@ -17,7 +17,7 @@ pub struct DoctorArgs {
     /// Also check this machine, for the node with this configuration file
     #[arg(long, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Only check /readyz of --router, which may also be a node's admin port. Needs no token
+    /// Only check /readyz of each --router, which may also be a node's admin port. Needs no token
     #[arg(long, conflicts_with_all = ["data_dir", "config"])]
     pub quick: bool,
     /// With --quick, also succeed if this URL is ready, for an image that runs either a router or a node

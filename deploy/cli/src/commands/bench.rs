@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use borough_benches::load::{Load, Progress};
 use borough_benches::report::Report;
 use borough_benches::service::Service;
@@ -15,8 +15,8 @@ use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
 use crate::cli::BenchArgs;
-use crate::commands::client;
-use crate::exit::{Failure, print, print_data};
+use crate::commands::{DEADLINE, client};
+use crate::exit::{Failure, print, print_data, warn};
 use crate::text;
 
 /// A collection that was just created is known to every router after this.
@@ -29,10 +29,14 @@ const DRAW_EVERY: Duration = Duration::from_millis(250);
 /// # Errors
 /// Usage, when the options make no sense together; else when the load could not begin, or a request was not answered as it should.
 pub async fn run(args: BenchArgs) -> Result<(), Failure> {
-    let service = service(&args)?;
-    let load = Load::new(service, args.load.clone()).map_err(|fault| Failure::Usage(format!("{fault:#}")))?;
+    let load_on = |routers: &[String]| -> Result<Load, Failure> {
+        Load::new(service(&args, routers)?, args.load.clone())
+            .map_err(|fault| Failure::Usage(format!("{fault:#}")))
+    };
+    // Wrong usage is reported before the cluster is asked.
+    let mut load = load_on(&args.target.routers())?;
     if args.requests.is_none() {
-        prepare(&args).await?;
+        load = load_on(&prepare(&args).await?)?;
     }
     let report = watched(&load, &args).await?;
     if args.json {
@@ -50,60 +54,72 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
 }
 
 /// What the load is put on.
-fn service(args: &BenchArgs) -> Result<Service, Failure> {
+fn service(args: &BenchArgs, routers: &[String]) -> Result<Service, Failure> {
     let usage = |flag: &str, fault: String| Failure::Usage(format!("{flag}: {fault}"));
     let service = match &args.requests {
-        None => Service::borough(&args.router, &args.collection).map_err(|fault| usage("--router", fault))?,
+        None => Service::borough(routers, &args.collection).map_err(|fault| usage("--router", fault))?,
         Some(path) => {
             let text = text::read_file(path)?;
-            Service::described(&args.router, &text).map_err(|fault| usage("--router or --requests", fault))?
+            Service::described(routers, &text).map_err(|fault| usage("--router or --requests", fault))?
         }
     };
     // An empty variable counts as unset.
-    let ca = args.ca.as_ref().filter(|path| !path.is_empty()).map(Path::new);
+    let ca = args.target.ca.as_ref().filter(|path| !path.is_empty()).map(Path::new);
     let service = service.with_tls(|| borough_client::tls_config(ca)).map_err(|error| anyhow!(error))?;
-    match args.token.as_ref().filter(|token| !token.reveal().is_empty()) {
+    match args.target.token.as_ref().filter(|token| !token.reveal().is_empty()) {
         Some(token) => service.with_token(token.reveal()).map_err(|fault| usage("--token", fault)),
         None => Ok(service),
     }
 }
 
-/// Makes the collection where it is missing, and waits until every router knows it.
-async fn prepare(args: &BenchArgs) -> Result<()> {
-    let clients = args.targets().map(|target| client(&target)).collect::<Result<Vec<_>>>()?;
-    let name = &args.collection;
-    let first = clients.first().context("no router")?;
-    match first.admin().collection(name).await {
+/// Makes the collection where it is missing. Returns the routers that respond, once each of them knows it.
+async fn prepare(args: &BenchArgs) -> Result<Vec<String>> {
+    let (any, name) = (client(&args.target)?, &args.collection);
+    match any.admin().collection(name).await {
         Ok(Some(found)) if found.sort_key => {
             bail!("{name} has a sort key; choose an unsorted collection with --collection")
         }
         Ok(Some(_)) => {}
         Ok(None) => {
-            first.admin().put_collection(name, &CollectionOptions::default()).await?;
+            any.admin().put_collection(name, &CollectionOptions::default()).await?;
         }
         // Then it must be there.
-        Err(Error::Forbidden(_)) if knows(first, name).await? => {}
+        Err(Error::Forbidden(_)) if knows(&any, name).await? => {}
         Err(Error::Forbidden(_)) => {
             bail!("no such collection: {name}; creating it needs a token with the `admin` right")
         }
         Err(error) => return Err(error).context("cannot look up the collection"),
     }
-    let patience = Instant::now() + CREATED_MAX;
-    for client in &clients {
-        while !knows(client, name).await? {
-            if Instant::now() > patience {
-                bail!("collection {name} did not appear on every router within {CREATED_MAX:?}");
+    let mut responding = Vec::new();
+    for router in args.target.routers() {
+        let one = args.target.builder_for(vec![router.clone()]).deadline(DEADLINE).build()?;
+        let patience = Instant::now() + CREATED_MAX;
+        loop {
+            match knows(&one, name).await {
+                Ok(true) => responding.push(router),
+                Ok(false) if Instant::now() > patience => {
+                    bail!("collection {name} did not appear on every router within {CREATED_MAX:?}")
+                }
+                Ok(false) => {
+                    tokio::time::sleep(ASK_AGAIN).await;
+                    continue;
+                }
+                Err(error @ Error::NotBorough(_)) => return Err(error.into()),
+                Err(error) => warn(&format!("leaving out a router: {:#}", anyhow!(error))),
             }
-            tokio::time::sleep(ASK_AGAIN).await;
+            break;
         }
     }
-    Ok(())
+    ensure!(!responding.is_empty(), "no router responds");
+    Ok(responding)
 }
 
-/// Whether the router knows the collection. Other errors are left for the benchmark's report.
-async fn knows(client: &Client, collection: &str) -> Result<bool> {
+/// Whether the router knows the collection. It fails if no router responds. Refusals are left for the benchmark's report.
+async fn knows(client: &Client, collection: &str) -> Result<bool, Error> {
     match client.raw(collection).list().page_size(1).page().await {
-        Err(error @ Error::NotBorough(_)) => Err(error.into()),
+        Err(error @ (Error::NotBorough(_) | Error::Transport { .. } | Error::DeadlineExceeded { .. })) => {
+            Err(error)
+        }
         page => Ok(!matches!(page, Err(Error::CollectionNotFound(_)))),
     }
 }
@@ -171,6 +187,10 @@ mod tests {
         }
     }
 
+    fn service(args: &BenchArgs) -> Result<Service, Failure> {
+        super::service(args, &args.target.routers())
+    }
+
     #[test]
     fn what_cannot_be_loaded_is_wrong_usage_that_names_the_flag() {
         let dir = tempfile::tempdir().unwrap();
@@ -191,9 +211,8 @@ mod tests {
 
     #[test]
     fn routers_share_a_token() {
-        let args = args("--router http://a:1,http://b:1 --token s3cret");
-        let targets: Vec<_> = args.targets().map(|target| target.router).collect();
-        assert_eq!(targets, ["http://a:1", "http://b:1"]);
+        let args = args("--router http://a:1,http://b:1, --token s3cret");
+        assert_eq!(args.target.routers(), ["http://a:1", "http://b:1"]);
         let service = service(&args).unwrap();
         assert!(!format!("{args:?} {service:?}").contains("s3cret"));
     }

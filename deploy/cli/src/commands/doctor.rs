@@ -10,6 +10,7 @@ use borough_net::http_client::BadCertificate;
 use borough_proto::health::doctor::{Evidence, Level, Report};
 use borough_proto::rest::http_api::{ClusterStatus, TokenList, Whoami};
 use borough_proto::text::escape;
+use futures::future::try_join_all;
 use serde::de::DeserializeOwned;
 
 use crate::cli::{DoctorArgs, Target};
@@ -47,9 +48,11 @@ pub async fn run(args: DoctorArgs) -> Result<()> {
     let mut report = Report::default();
     if args.quick {
         report.check("ready");
-        let mut result = ready(&args.target).await;
-        if let (Err(first), Some(router)) = (&result, args.fallback.clone()) {
-            let second = ready(&Target { router, ..args.target.clone() }).await;
+        // A health check is about particular processes, so no other router may answer for them.
+        let all = args.target.router.iter().map(|router| Box::pin(ready(router, &args.target)));
+        let mut result = try_join_all(all).await.map(drop);
+        if let (Err(first), Some(router)) = (&result, &args.fallback) {
+            let second = ready(router, &args.target).await;
             result = second.map_err(|second| anyhow::anyhow!("{first:#}; {second:#}"));
         }
         if let Err(error) = result {
@@ -73,9 +76,9 @@ pub async fn run(args: DoctorArgs) -> Result<()> {
     Ok(())
 }
 
-async fn ready(target: &Target) -> Result<()> {
-    let scheme = if target.router.contains("://") { "" } else { "http://" };
-    let url = format!("{scheme}{}/readyz", target.router.trim_end_matches('/'));
+async fn ready(router: &str, target: &Target) -> Result<()> {
+    let scheme = if router.contains("://") { "" } else { "http://" };
+    let url = format!("{scheme}{}/readyz", router.trim().trim_end_matches('/'));
     let ca = target.ca.as_ref().filter(|path| !path.is_empty()).map(Path::new);
     if url.starts_with("https:") {
         Http::with_tls(ca)?.get(&url, QUICK_TIMEOUT).await.map(drop)

@@ -145,7 +145,7 @@ fn issue(args: &InviteArgs, certs: &Certs, dir: Option<&Directory>) -> Result<(I
             Invitation { kind: Kind::Invitation, port: cluster.port, seeds: cluster.nodes, ..invitation };
     }
     if let Some(dir) = dir {
-        variables::update_backup(dir, None)?;
+        variables::update_backup(dir)?;
     }
     Ok((invitation, kept))
 }

@@ -116,7 +116,7 @@ pub(super) async fn run(
             return started.unwrap_or_else(|| Err(anyhow!("interrupted; run the command again").into()));
         }
         started.unwrap_or(Ok(()))?;
-        shutdown.run_until_cancelled(Box::pin(start.follow_members(local))).await;
+        shutdown.run_until_cancelled(Box::pin(start.follow_members(local, &handle))).await;
         Ok(())
     };
     let all = async {

@@ -7,7 +7,7 @@ use borough_transfer::export::one_line;
 
 use crate::cli::AggregateArgs;
 use crate::commands::client;
-use crate::commands::data::documents::{COUNT_DEADLINE, sort_keys};
+use crate::commands::data::documents::{count_deadline, sort_keys};
 use crate::exit::{print_data, say};
 
 /// # Errors
@@ -19,7 +19,8 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
         Some(id) => client.sorted(&args.collection).search_partition(id),
     };
     let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
-    let search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
+    let search =
+        search.deadline(count_deadline(&args.target)).filter(args.filter.as_deref().unwrap_or_default());
     let search = if args.scan { search.scan() } else { search };
     let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
     let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();

@@ -15,7 +15,7 @@ use borough_transfer::export::{listing, one_line};
 use futures::TryStreamExt;
 
 use crate::cli::{
-    CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, UpdateArgs,
+    CountArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs, Target, UpdateArgs,
 };
 use crate::commands::client;
 use crate::commands::data::query;
@@ -23,9 +23,14 @@ use crate::exit::print_data;
 use crate::{terminal, text};
 
 /// A count may have to walk many keys.
-pub(crate) const COUNT_DEADLINE: Duration = Duration::from_secs(30);
+const COUNT_TIME: Duration = Duration::from_secs(30);
 /// Documents asked for at a time.
 const PAGE: u32 = 1000;
+
+/// With several routers, an attempt gets half of its call's deadline.
+pub(crate) fn count_deadline(target: &Target) -> Duration {
+    if target.routers().len() > 1 { 2 * COUNT_TIME } else { COUNT_TIME }
+}
 
 /// Prints a document.
 ///
@@ -244,7 +249,7 @@ fn matching(client: &Client, args: &ListArgs) -> Result<Listing<Json>> {
 /// When no index serves the filter, or a shard does not respond.
 pub async fn count(args: CountArgs) -> Result<()> {
     let query = query_in(&client(&args.target)?, &args.collection, args.partition.as_deref());
-    let query = query.deadline(COUNT_DEADLINE).filter(&args.filter.unwrap_or_default());
+    let query = query.deadline(count_deadline(&args.target)).filter(&args.filter.unwrap_or_default());
     print_line(&query.count().await?.to_string())
 }
 

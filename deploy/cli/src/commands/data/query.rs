@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::cli::QueryArgs;
 use crate::commands::client;
-use crate::commands::data::documents::{COUNT_DEADLINE, sort_keys};
+use crate::commands::data::documents::{count_deadline, sort_keys};
 use crate::exit::{print_data, say};
 
 /// The warnings, the total and the plan of each page go to standard error.
@@ -51,7 +51,8 @@ fn search(client: &Client, args: &QueryArgs) -> Result<Search<Json>> {
         Some(id) => client.sorted(&args.collection).search_partition(id),
     };
     let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
-    let mut search = search.deadline(COUNT_DEADLINE).filter(args.filter.as_deref().unwrap_or_default());
+    let mut search =
+        search.deadline(count_deadline(&args.target)).filter(args.filter.as_deref().unwrap_or_default());
     for key in parse_order(args.order_by.as_deref().unwrap_or_default())? {
         search =
             if key.descending { search.order_by_descending(&key.field) } else { search.order_by(&key.field) };

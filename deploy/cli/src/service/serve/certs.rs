@@ -3,7 +3,7 @@
 //! Invitations are made from it alone, so it can be moved off the servers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::PathBuf;
 
@@ -44,9 +44,27 @@ pub struct Cluster {
     /// Digests of this folder's admin and backup keys, if they were revoked. The cluster forgets that in time.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     revoked: BTreeSet<String>,
+    /// The API of the machine that wrote the file. It stays after that machine is removed. Release 0.7 recorded none.
+    pub(super) url: Option<String>,
+    /// The URLs that the members advertise, by gRPC address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    urls: BTreeMap<String, String>,
 }
 
 impl Cluster {
+    /// [`Self::url`] and the URLs of all other machines. One that has advertised none is assumed to have the same port.
+    pub(super) fn routers(&self) -> Vec<String> {
+        let mut all = Vec::from_iter(self.url.clone());
+        for node in &self.nodes {
+            let host = node.rsplit_once(':').map_or(node.as_str(), |(host, _)| host);
+            let url = self.urls.get(node).cloned().unwrap_or_else(|| format!("https://{host}:{}", self.port));
+            if !all.contains(&url) {
+                all.push(url);
+            }
+        }
+        all
+    }
+
     /// Whether `host` is a member or is gone.
     fn knows(&self, host: &str) -> bool {
         has_host(&self.nodes, host) || self.gone.contains(host)
@@ -166,6 +184,25 @@ impl Certs {
         })
     }
 
+    /// Records the URL of this machine's API.
+    pub(super) fn remember_own_url(&self, url: &str) -> Result<()> {
+        let mut cluster = self.recorded()?;
+        cluster.url = Some(url.to_owned());
+        cluster.urls.extend(cluster.nodes.first().map(|own| (own.clone(), url.to_owned())));
+        self.write(cluster)
+    }
+
+    /// Records the URLs of the members at these gRPC addresses. The others keep theirs.
+    pub(super) fn remember_urls(&self, urls: BTreeMap<String, String>) -> Result<()> {
+        let mut cluster = self.recorded()?;
+        // Commands send tokens there, and the files have them as one line with commas.
+        let is_usable = |url: &str| {
+            url.starts_with("https://") && url.bytes().all(|byte| byte.is_ascii_graphic() && byte != b',')
+        };
+        cluster.urls.extend(urls.into_iter().filter(|(_, url)| is_usable(url)));
+        self.write(cluster)
+    }
+
     fn record(
         &self,
         nodes: Vec<String>,
@@ -185,7 +222,12 @@ impl Certs {
             })
             .map(|key| HEXLOWER.encode(&key))
             .collect();
-        update(&self.file(CLUSTER), &toml::to_string(&Cluster { nodes, port, gone, revoked })?, ca::PUBLIC)
+        self.write(Cluster { nodes, port, gone, revoked, ..old })
+    }
+
+    fn write(&self, mut cluster: Cluster) -> Result<()> {
+        cluster.urls.retain(|node, _| cluster.nodes.contains(node));
+        update(&self.file(CLUSTER), &toml::to_string(&cluster)?, ca::PUBLIC)
     }
 
     /// The digests of the key of `role`, from its certificate and from its key file. Either file may be missing.
@@ -194,7 +236,7 @@ impl Certs {
         certified.into_iter().chain(ca::digest_of_key(&self.0, role).ok()).collect()
     }
 
-    fn recorded(&self) -> Result<Cluster> {
+    pub(super) fn recorded(&self) -> Result<Cluster> {
         let path = self.file(CLUSTER);
         toml::from_str(&text::read_file(&path)?)
             .map_err(|error| anyhow!("{} is damaged: {}", path.display(), error.message()))
@@ -367,6 +409,25 @@ fn only_certificates(pem: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_routers_follow_the_members() {
+        let dir = tempfile::tempdir().unwrap();
+        let certs = Certs(dir.path().to_owned());
+        let routers_of = |nodes: &[&str]| {
+            certs.record(nodes.iter().map(ToString::to_string).collect(), 1, &[], |_| false).unwrap();
+            certs.recorded().unwrap().routers().join(",")
+        };
+        routers_of(&["a:7", "b:7"]);
+        certs.remember_own_url("https://db1:1").unwrap();
+        for url in ["https://db2:2", "http://db2:2", "https://db2\nA=1"] {
+            certs.remember_urls(BTreeMap::from([("b:7".to_owned(), url.to_owned())])).unwrap();
+        }
+        assert_eq!(routers_of(&["a:7", "b:7", "[::2]:7"]), "https://db1:1,https://db2:2,https://[::2]:1");
+        // Commands use the list only while it contains `BOROUGH_ROUTER`.
+        assert_eq!(routers_of(&["c:7"]), "https://db1:1,https://c:1");
+        assert_eq!(routers_of(&["b:7"]), "https://db1:1,https://b:1");
+    }
 
     #[test]
     fn a_role_keeps_its_start_and_is_not_renewed_if_revoked_or_short_lived() {

@@ -46,7 +46,7 @@ fn finish(dir: &Directory, file: &Invitation) -> Result<(), Failure> {
             if let Some(state) = dir.state()?.filter(|state| state.address != address) {
                 dir.record(&State { address, ..state })?;
             }
-            variables::update_backup(dir, None).map_err(|error| dir.error(error))?;
+            variables::update_backup(dir).map_err(|error| dir.error(error))?;
         }
     }
     let removed = fs::remove_file(dir.pending()).and_then(|()| ca::sync_parent(&dir.pending()));

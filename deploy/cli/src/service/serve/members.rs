@@ -1,8 +1,9 @@
-//! Keeps the list of members in `certs` current, for invitations and the workers' `cluster.conf`.
+//! Keeps the list of members in `certs` current, for invitations, `admin.env` and the workers' `cluster.conf`.
 //!
 //! A server follows its own cluster map. No server writes to a copy on the operator's computer, so `borough invite` asks
 //! the cluster.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -13,6 +14,7 @@ use borough_node::cluster::map;
 use borough_node_storage::identity;
 use borough_proto::wire::{self, NodeInfo, NodeState};
 use borough_proto::{ClusterMap, NodeId};
+use borough_router::Handle;
 use futures::future::join_all;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
@@ -45,22 +47,27 @@ pub(super) fn add_stored(dir: &Directory) {
     let _unwritable = dir.certs().add_members(peers(dir, &stored));
 }
 
-/// Follows the map of the node at the gRPC address `own`. It never returns.
-pub(super) async fn follow(local: &InProcess, dir: &Directory, own: &str) {
-    let mut recorded_epoch = 0;
+/// Follows the map of the node at the gRPC address `own`, and the URLs that its `router` learns. It never returns.
+pub(super) async fn follow(local: &InProcess, router: &Handle, dir: &Directory, own: &str) {
+    let mut recorded = (0, BTreeMap::new());
     loop {
         // After a move, the map has the old address until the node is admitted.
-        let is_news = |map: &ClusterMap| {
-            map.epoch() != recorded_epoch && map.nodes().iter().any(|node| node.addr == own)
-        };
-        if let Some(map) = local.map().filter(|map| is_news(map)) {
-            let (epoch, dir, own) = (map.epoch(), dir.clone(), own.to_owned());
+        let news =
+            local.map().filter(|map| map.nodes().iter().any(|node| node.addr == own)).and_then(|map| {
+                let url = |node: &NodeInfo| Some((node.addr.clone(), router.url_of(NodeId(node.id))?));
+                let seen = (map.epoch(), map.nodes().iter().filter_map(url).collect::<BTreeMap<_, _>>());
+                (seen != recorded).then_some((map, seen))
+            });
+        if let Some((map, seen)) = news {
+            let (urls, dir, own) = (seen.1.clone(), dir.clone(), own.to_owned());
             let writing = tokio::task::spawn_blocking(move || -> Result<()> {
                 dir.certs().remember_members(&map, &own)?;
-                variables::update_backup(&dir, None)
+                dir.certs().remember_urls(urls)?;
+                variables::update_backup(&dir)?;
+                variables::update_routers(&dir)
             });
             match writing.await.unwrap_or_else(|error| Err(error.into())) {
-                Ok(()) => recorded_epoch = epoch,
+                Ok(()) => recorded = seen,
                 Err(error) => {
                     tracing::warn!("failed to record the cluster's members for invitations: {error:#}");
                     sleep(RETRY_AFTER).await;

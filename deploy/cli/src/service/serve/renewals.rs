@@ -190,7 +190,7 @@ fn store(dir: &Directory, held: &Held) -> Result<()> {
     if held.store().with_context(|| format!("the renewal of {file} is only in memory"))? {
         let until = format_time(held.current().not_after_ms);
         tracing::info!(target: "audit", %file, %until, "installed a renewal");
-        variables::update_backup(dir, None)?;
+        variables::update_backup(dir)?;
     }
     Ok(())
 }

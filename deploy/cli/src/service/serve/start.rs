@@ -107,9 +107,9 @@ impl Start {
     }
 
     /// Keeps the directory's list of members current, for as long as it is polled. On loopback there is no list.
-    pub async fn follow_members(&self, local: &InProcess) {
+    pub async fn follow_members(&self, local: &InProcess, router: &Handle) {
         if self.state.address.is_some() {
-            super::members::follow(local, &self.dir, &self.node.advertise).await;
+            super::members::follow(local, router, &self.dir, &self.node.advertise).await;
         }
     }
 

@@ -1,6 +1,6 @@
 //! The first machine's files for others: `admin.env` for an operator's shell, and the folder `backup` for workers.
 //!
-//! They follow the address and the directory's path. The operator may take them away, and they do not come back.
+//! They follow the address, the members and the directory's path. The operator may take them away, and they do not come back.
 //! A line of `admin.env` that the operator has changed or deleted stays so.
 
 use std::path::Path;
@@ -11,16 +11,19 @@ use borough_launch::shell::quoted;
 use borough_net::tls::Role;
 use borough_proto::cluster::token;
 use borough_proto::text::secret::Secret;
+use borough_transfer::cli::ALL_ROUTERS;
 use data_encoding::HEXLOWER;
 
 use super::certs::is_at;
 use super::directory::{Directory, create_private, update as update_file};
 use crate::text;
 
-const HEADER: &str = "# Load it with `. admin.env`. `borough serve` keeps the URL and the paths current, unless you change them.\n";
+const HEADER: &str = "# Load it with `. admin.env`. `borough serve` keeps the URLs and the paths current, unless you change them.\n";
 const TOKEN: &str = "export BOROUGH_TOKEN=";
 /// Begins the comment with the digests of the lines that the last start chose. Other lines are the operator's.
 const CHOSEN: &str = "# chosen-by-serve=";
+/// The same for the list of routers, which also changes between starts.
+const ROUTERS_CHOSEN: &str = "# routers-chosen-by-serve=";
 
 fn name(line: &str) -> Option<&str> {
     line.split_once('=').map(|(name, _)| name.trim())
@@ -38,19 +41,36 @@ fn with_lines(text: &str, lines: &[String]) -> String {
     all.join("\n") + "\n"
 }
 
-/// As [`with_lines`], but keeps what the operator has changed or deleted. A file without digests takes all `lines`.
-fn with_choices(text: &str, lines: &[String]) -> String {
+/// As [`with_lines`], but keeps what the operator has changed or deleted. A file without the comment `mark` takes all `lines`.
+fn with_choices(text: &str, mark: &str, lines: &[String]) -> String {
     let digest = |line: &str| format!("{:.8}", HEXLOWER.encode(&token::digest(line)));
     let mut kept = lines.to_vec();
-    if let Some(chosen) = text.lines().find_map(|line| line.strip_prefix(CHOSEN)) {
+    if let Some(chosen) = text.lines().find_map(|line| line.strip_prefix(mark)) {
         kept.retain(|line| {
             let old = text.lines().find(|old| name(old) == name(line));
             old.is_some_and(|old| chosen.contains(digest(old).as_str()))
         });
     }
     let digests: Vec<String> = lines.iter().map(|line| digest(line)).collect();
-    kept.push(format!("{CHOSEN}{}", digests.join(",")));
+    kept.push(format!("{mark}{}", digests.join(",")));
     with_lines(text, &kept)
+}
+
+/// The `text` of `admin.env` with the routers of all members.
+fn with_routers(text: &str, dir: &Directory) -> Result<String> {
+    let routers = dir.certs().recorded()?.routers().join(",");
+    Ok(with_choices(text, ROUTERS_CHOSEN, &[format!("export {ALL_ROUTERS}={}", quoted(&routers))]))
+}
+
+/// Brings the routers in `admin.env` up to date, if that file exists.
+pub(super) fn update_routers(dir: &Directory) -> Result<()> {
+    let path = dir.admin_env();
+    if !path.exists() {
+        return Ok(());
+    }
+    let old = text::read_file(&path)?;
+    let new = with_routers(&old, dir)?;
+    if new == old { Ok(()) } else { ca::write(&path, &new, ca::PRIVATE) }
 }
 
 /// `url`, unless it has the machine's `address` and the router's certificate is only for other `names`. A public CA's
@@ -82,7 +102,9 @@ pub(super) fn update(
     if founding {
         create_private(&dir.backup())?;
     }
-    update_backup(dir, Some(url.as_str()))?;
+    // The server can run without that record.
+    let _unwritable = dir.certs().remember_own_url(&url);
+    update_backup(dir)?;
     let (path, certs) = (dir.admin_env(), dir.certs());
     let old = match (path.exists(), founding) {
         (true, _) => text::read_file(&path)?,
@@ -97,7 +119,7 @@ pub(super) fn update(
     let values =
         [("BOROUGH_ROUTER", url), ("BOROUGH_CA", roots), ("BOROUGH_CERT_DIR", certs.0.display().to_string())];
     let lines = values.map(|(name, value)| format!("export {name}={}", quoted(&value)));
-    update_file(&path, &with_choices(&old, &lines), ca::PRIVATE)?;
+    update_file(&path, &with_routers(&with_choices(&old, CHOSEN, &lines), dir)?, ca::PRIVATE)?;
     if !founding {
         return Ok(None);
     }
@@ -112,7 +134,7 @@ pub(super) fn update(
 ///
 /// # Errors
 /// When a file cannot be read or written.
-pub fn update_backup(dir: &Directory, url: Option<&str>) -> Result<()> {
+pub fn update_backup(dir: &Directory) -> Result<()> {
     let (folder, certs) = (dir.backup(), dir.certs());
     if !folder.exists() || !certs.knows_cluster() {
         return Ok(());
@@ -126,8 +148,15 @@ pub fn update_backup(dir: &Directory, url: Option<&str>) -> Result<()> {
     }
     let path = folder.join("cluster.conf");
     let old = if path.exists() { text::read_file(&path)? } else { String::new() };
-    let mut lines = vec![format!("BOROUGH_NODES={}", certs.cluster()?.nodes.join(","))];
-    lines.extend(url.map(|url| format!("BOROUGH_ROUTER={url}")));
+    // It includes invited machines, because workers may get their copy before those have joined.
+    let cluster = certs.cluster()?;
+    let mut lines = vec![format!("BOROUGH_NODES={}", cluster.nodes.join(","))];
+    if let Some(url) = &cluster.url {
+        lines.extend([
+            format!("BOROUGH_ROUTER={url}"),
+            format!("{ALL_ROUTERS}={}", cluster.routers().join(",")),
+        ]);
+    }
     update_file(&path, &with_lines(&old, &lines), ca::PUBLIC)
 }
 
@@ -138,12 +167,12 @@ mod tests {
     #[test]
     fn only_lines_that_the_operator_has_left_alone_follow_the_server() {
         let lines = |value: u8| ["A", "B", "C"].map(|name| format!("export {name}={value}"));
-        let first = with_choices("export A=0\n", &lines(1));
+        let first = with_choices("export A=0\n", CHOSEN, &lines(1));
         assert!(first.starts_with("export A=1\nexport B=1\nexport C=1\n#"), "{first}");
-        assert_eq!(with_choices(&first, &lines(1)), first);
+        assert_eq!(with_choices(&first, CHOSEN, &lines(1)), first);
         let mut text = first.replace("B=1", "B=mine").replace("export C=1\n", "");
         for value in [1, 2, 3] {
-            text = with_choices(&text, &lines(value));
+            text = with_choices(&text, CHOSEN, &lines(value));
             assert!(text.starts_with(&format!("export A={value}\nexport B=mine\n#")), "{text}");
             assert_eq!(text.lines().count(), 3, "{text}");
         }

@@ -104,7 +104,8 @@ async fn check_changing(first: ClusterStatus, later: ClusterStatus, wait_seconds
     let router = Router::new()
         .route("/admin/v1/cluster", get(status))
         .layer(axum::middleware::map_response(crate::testing::as_router));
-    let target = Target { router: format!("http://{}", serve(router, &tasks).await), token: None, ca: None };
+    let target =
+        Target { router: vec![format!("http://{}", serve(router, &tasks).await)], token: None, ca: None };
     let (found, silent) = survey(&CheckArgs { target, wait_seconds, indexes: false }).await?;
     conclude(&found, &silent)
 }

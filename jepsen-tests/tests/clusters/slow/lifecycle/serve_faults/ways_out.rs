@@ -46,6 +46,18 @@ async fn has_line(site: &Site, file: &str, line: &str) -> Result<()> {
     .await
 }
 
+/// Waits until the files for operators and for workers name the routers of these machines.
+async fn names_routers(site: &Site, machines: &[u8]) -> Result<()> {
+    let urls: Vec<_> = machines.iter().map(|number| format!("https://@{number}:{PORT}")).collect();
+    has_line(site, "a/backup/cluster.conf", &format!("BOROUGH_ALL_ROUTERS={}", urls.join(","))).await?;
+    let wanted = ("BOROUGH_ALL_ROUTERS".to_owned(), site.expand(&urls.join(",")));
+    until(LIMIT, "the routers in admin.env", || async {
+        ensure!(site.variables().contains(&wanted), "it lacks {wanted:?}");
+        Ok(())
+    })
+    .await
+}
+
 async fn logs(server: &Process, words: &str, times: usize) -> Result<()> {
     until(LIMIT, words, || async {
         ensure!(server.stderr().matches(words).count() >= times, "{}", server.log_tail(20));
@@ -83,6 +95,7 @@ async fn one_address_changes() -> Result<()> {
     change_address(&site, "m2", 5).await?;
     let _moved = site.serve("m2", "").await?;
     succeeds(&site, &format!("get users 1 --router https://@5:{PORT}")).await?;
+    names_routers(&site, &[1, 5]).await?;
     has_line(&site, "a/backup/cluster.conf", "BOROUGH_NODES=@1:7070,@5:7070").await
 }
 
@@ -195,13 +208,21 @@ async fn invitations_name_the_members_at_their_ports() -> Result<()> {
     copy(&site.path("a/certs/invited/."), &site.path("laptop/invited"))?;
     site.settled("@1", &[1, 2, 3]).await?;
     has_line(&site, "a/backup/cluster.conf", "BOROUGH_NODES=@1:17070,@2:17070,@3:17071").await?;
+    names_routers(&site, &[1, 2, 3]).await?;
+    // Programs such as curl need a single URL there.
+    ensure!(
+        site.variables().contains(&("BOROUGH_ROUTER".to_owned(), site.expand(&format!("https://@1:{PORT}"))))
+    );
+    first.signal(Signal::SIGSTOP)?;
+    succeeds(&site, "put users 1 {}").await?;
+    site.fails("doctor --quick", 1, "found 1 error").await?;
     first.kill()?;
 
     site.invite("@4 --cert-dir ~/laptop --out ~/4").await?;
     has_line(&site, "laptop/.gitignore", "/ca.key").await?;
     has_line(&site, "4", r#"seeds = ["@1:17070", "@2:17070", "@3:17071"]"#).await?;
     let _fourth = site.serve("m4", "--join ~/4").await?;
-    site.ok(&format!("cluster remove @1 --wait --router https://@2:{PORT}")).await?;
+    site.ok("cluster remove @1 --wait").await?;
     site.invite("@5 --cert-dir ~/laptop --out ~/5").await?;
     has_line(&site, "5", r#"seeds = ["@2:17070", "@3:17071", "@4:7070"]"#).await
 }
