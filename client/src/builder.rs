@@ -92,8 +92,8 @@ impl Default for ClientBuilder {
 }
 
 impl ClientBuilder {
-    /// Adds a router by its `http://` or `https://` URL. Calls rotate over the routers and skip an
-    /// unresponsive one for a while.
+    /// Adds a router by its `http://` or `https://` URL. Calls rotate over the routers, and avoid one that has
+    /// failed until it answers a probe of `/readyz`.
     pub fn router(mut self, url: impl Into<String>) -> Self {
         self.routers.push(url.into());
         self

@@ -241,12 +241,41 @@ async fn a_silent_router_leaves_time_for_another() {
         client.collection::<User>("users").put("1", &ann()).await.unwrap();
     }
     let keys = |router: &Scripted| -> BTreeSet<String> {
-        router.seen().iter().map(|seen| seen.key().to_owned()).collect()
+        let writes = router.seen().into_iter().filter(|seen| seen.target != "/readyz");
+        writes.map(|seen| seen.key().to_owned()).collect()
     };
     let (unanswered, answered) = (keys(&silent), keys(&alive));
     assert_eq!(answered.len(), 2, "{answered:?}");
     assert!(!unanswered.is_empty(), "nobody asked the silent router");
     assert!(unanswered.is_subset(&answered), "resent under the same key: {unanswered:?}, {answered:?}");
+}
+
+#[tokio::test]
+async fn a_router_whose_call_was_cancelled_gets_only_probes_without_the_token() {
+    let silent = Scripted::start((0..16).map(|_| Step::Silence)).await;
+    let alive = Scripted::start((0..2000).map(|_| ok(200, "\"1\"", ANN))).await;
+    let builder = Client::builder().routers([silent.url(), alive.url()]).bearer_token("secret");
+    let users = builder.deadline(Duration::from_secs(60)).build().unwrap().raw("users");
+    let calls = async {
+        loop {
+            users.get("1").await.unwrap();
+        }
+    };
+    let reached = async {
+        while silent.seen().is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::select! {
+        () = calls => {}
+        () = reached => {}
+    }
+    while silent.seen().len() < 2 {
+        users.get("1").await.unwrap();
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+    let probe = silent.seen().remove(1);
+    assert_eq!((probe.target.as_str(), probe.header("authorization")), ("/readyz", None));
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ impl From<legacy::Error> for Broken {
     }
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Pool(Box<http_client::Client<Full<Bytes>>>);
 
 impl Pool {

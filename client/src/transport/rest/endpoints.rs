@@ -1,6 +1,6 @@
 //! The routers a client knows: round robin over those that answer, or the one in the leader's node.
 
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use http::HeaderValue;
 use percent_encoding::percent_decode_str;
 use url::{Position, Url};
 
-/// How long a router that did not answer is left alone while another one does.
-const SHUNNED: Duration = Duration::from_secs(1);
+use super::health::Health;
+
 /// How long calls take turns again after the leader's router has failed, or shards have named different leaders.
 const UNFOLLOWED: Duration = Duration::from_secs(10);
 
@@ -22,8 +22,7 @@ pub(crate) struct Endpoint {
     pub has_prefix: bool,
     /// Credentials from the URL, for a proxy. They are kept out of `base`, which errors show.
     pub basic_auth: Option<HeaderValue>,
-    /// Milliseconds since `Endpoints::started` until which it is left alone.
-    shunned_until_ms: AtomicU64,
+    pub(super) health: Health,
 }
 
 impl Endpoint {
@@ -44,7 +43,7 @@ impl Endpoint {
             base: format!("{}://{}{prefix}", url.scheme(), &url[Position::BeforeHost..Position::AfterPort]),
             has_prefix: !prefix.is_empty(),
             basic_auth: basic_auth(&url),
-            shunned_until_ms: AtomicU64::new(0),
+            health: Health::default(),
         })
     }
 }
@@ -72,7 +71,6 @@ struct Leader {
 pub(crate) struct Endpoints {
     all: Vec<Endpoint>,
     next: AtomicUsize,
-    started: Instant,
     /// `None` unless the client follows the leader.
     leader: Option<Mutex<Leader>>,
 }
@@ -82,34 +80,33 @@ impl Endpoints {
     pub fn new(all: Vec<Endpoint>, follow_leader: bool) -> Self {
         let first = rand::random::<u32>() as usize;
         let leader = follow_leader.then(Mutex::default);
-        Self { all, next: AtomicUsize::new(first), started: Instant::now(), leader }
+        Self { all, next: AtomicUsize::new(first), leader }
     }
 
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// The leader's, or else the next one in turn that is not left alone; when all of them are, the next in turn.
-    pub fn pick(&self) -> Option<&Endpoint> {
+    /// The leader's, or else the next one in turn that is not avoided. If all are, a call's attempts go through them,
+    /// starting with the one that has failed least. `earlier` counts the call's attempts so far.
+    pub fn pick(&self, earlier: usize) -> Option<&Endpoint> {
         if let Some(followed) = self.followed() {
             return Some(followed);
         }
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        let now_ms = self.now_ms();
-        let in_turn = |step: usize| self.all.get(turn.wrapping_add(step).checked_rem(self.all.len())?);
-        let rested = |endpoint: &&Endpoint| endpoint.shunned_until_ms.load(Ordering::Relaxed) <= now_ms;
-        (0..self.all.len()).filter_map(in_turn).find(rested).or_else(|| in_turn(0))
+        let usable = || self.all.iter().filter(|endpoint| !endpoint.health.is_avoided());
+        // Another call may change the number meanwhile.
+        turn.checked_rem(usable().count()).and_then(|nth| usable().take(nth + 1).last()).or_else(|| {
+            let mut all: Vec<_> = self.all.iter().collect();
+            all.sort_by_cached_key(|endpoint| endpoint.health.failures());
+            all.get(earlier.checked_rem(all.len())?).copied()
+        })
     }
 
-    /// It did not answer.
-    pub fn shun(&self, endpoint: &Endpoint) {
-        let until = self.now_ms().saturating_add(borough_proto::text::units::millis(SHUNNED));
-        endpoint.shunned_until_ms.store(until, Ordering::Relaxed);
-    }
-
-    /// It answered.
-    pub fn welcome(&self, endpoint: &Endpoint) {
-        endpoint.shunned_until_ms.store(0, Ordering::Relaxed);
+    /// Those that the caller must probe now. A single router gets every call anyway.
+    pub fn claim_probes(&self) -> impl Iterator<Item = &Endpoint> {
+        let now = Instant::now();
+        self.all.iter().filter(move |endpoint| self.all.len() > 1 && endpoint.health.claim_probe(now))
     }
 
     fn leader(&self) -> Option<MutexGuard<'_, Leader>> {
@@ -123,7 +120,7 @@ impl Endpoints {
             return None;
         }
         let (base, _) = leader.named.as_ref()?;
-        self.all.iter().find(|endpoint| endpoint.base == *base)
+        self.all.iter().find(|endpoint| endpoint.base == *base && !endpoint.health.is_avoided())
     }
 
     /// A response has named the router of its shard's leader.
@@ -144,10 +141,6 @@ impl Endpoints {
         {
             leader.unfollowed_until = Some(Instant::now() + UNFOLLOWED);
         }
-    }
-
-    fn now_ms(&self) -> u64 {
-        borough_proto::text::units::millis(self.started.elapsed())
     }
 }
 
@@ -190,25 +183,34 @@ mod tests {
         }
     }
 
-    #[test]
-    fn all_take_their_turn() {
-        let endpoints = three();
-        let mut seen: Vec<_> = (0..6).map(|_| endpoints.pick().unwrap().base.clone()).collect();
-        seen.sort();
-        assert_eq!(seen, ["a", "a", "b", "b", "c", "c"].map(|host| format!("http://{host}")));
+    /// The hosts that get the first attempts of six calls.
+    fn turns(endpoints: &Endpoints) -> String {
+        let mut hosts: Vec<_> =
+            (0..6).map(|_| endpoints.pick(0).unwrap().base.replace("http://", "")).collect();
+        hosts.sort();
+        hosts.concat()
     }
 
     #[test]
-    fn a_silent_one_is_left_alone_until_all_are() {
+    fn the_others_share_the_calls_of_a_silent_one_even_if_it_leads() {
         let endpoints = three();
-        let silent = endpoints.pick().unwrap();
-        endpoints.shun(silent);
-        assert!((0..6).all(|_| endpoints.pick().unwrap().base != silent.base));
+        assert_eq!(turns(&endpoints), "aabbcc");
+        endpoints.note_leader("http://a", None);
+        assert_eq!(turns(&endpoints), "aaaaaa");
+        endpoints.all[0].health.attempt().end(false);
+        assert_eq!(turns(&endpoints), "bbbccc");
+    }
+
+    #[test]
+    fn if_all_have_failed_a_call_tries_each_and_the_worst_last() {
+        let endpoints = three();
         for endpoint in &endpoints.all {
-            endpoints.shun(endpoint);
+            endpoint.health.attempt().end(false);
         }
-        assert!(endpoints.pick().is_some());
-        endpoints.welcome(silent);
-        assert!((0..6).all(|_| endpoints.pick().unwrap().base == silent.base));
+        assert!(endpoints.all[0].health.claim_probe(Instant::now() + Duration::from_secs(1)));
+        let tried = [0, 1, 2, 3].map(|earlier| endpoints.pick(earlier).unwrap().base.as_str());
+        assert_eq!(tried, ["http://b", "http://c", "http://a", "http://b"]);
+        endpoints.all[2].health.attempt().end(true);
+        assert_eq!(turns(&endpoints), "cccccc");
     }
 }

@@ -20,13 +20,15 @@ use tokio::time::Instant;
 use super::connection::{Answer, Mismatch, Pool};
 use super::endpoints::{Endpoint, Endpoints};
 use super::{Outgoing, reply};
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, is_from_borough};
 use crate::transport::Call;
 
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// With another router to turn to, one attempt gets half of the time left, but not less than this.
 const ATTEMPT_MIN: Duration = Duration::from_millis(100);
+/// Time limit of a probe, and no longer than the pause that follows it.
+const PROBE_MAX: Duration = Duration::from_secs(2);
 /// Attempts per router that may reach the wrong kind of server before the call fails.
 const WRONG_SERVER_ATTEMPTS: usize = 3;
 /// Garbled responses that a call asks for again. It reports the next one as [`Error::Decode`].
@@ -119,9 +121,9 @@ impl Rest {
             if left.is_zero() {
                 return Err(exceeded(call, attempts, unknown, last));
             }
+            let result = self.attempt(call, out, left, attempts as usize).await;
             attempts += 1;
             untried = untried.saturating_sub(1);
-            let result = self.attempt(call, out, left).await;
             if last.as_ref().is_some_and(is_overload) && !result.as_ref().is_err_and(is_overload) {
                 self.retries.refund();
             }
@@ -186,17 +188,33 @@ impl Rest {
         true
     }
 
-    /// Sends it once, to the router whose turn it is.
-    async fn attempt(&self, call: &Call, out: &Outgoing, left: Duration) -> Result<Answer> {
-        let Some(endpoint) = self.endpoints.pick() else {
+    /// Asks a router that has failed whether it is ready. A gateway may hide the path, so any status below 500 will do.
+    fn probe(&self, endpoint: &Endpoint) {
+        let mut request = Request::get(format!("{}/readyz", endpoint.base));
+        if let Some(authorization) = &endpoint.basic_auth {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        let Ok(request) = request.body(Bytes::new()) else { return };
+        let http = self.http.clone();
+        endpoint.health.probe(async move {
+            http.send(request, PROBE_MAX).await.is_ok_and(|answer| answer.status < 500)
+        });
+    }
+
+    /// Sends it once, to the router whose turn it is after `earlier` attempts.
+    async fn attempt(&self, call: &Call, out: &Outgoing, left: Duration, earlier: usize) -> Result<Answer> {
+        for endpoint in self.endpoints.claim_probes() {
+            self.probe(endpoint);
+        }
+        let Some(endpoint) = self.endpoints.pick(earlier) else {
             return Err(Error::NeedsRouter { operation: call.operation.clone() });
         };
         let budget = if self.endpoints.len() > 1 { (left / 2).max(ATTEMPT_MIN).min(left) } else { left };
         let request = self.request(call, out, endpoint, budget)?;
         // A write handed to the network may arrive whatever happens to the answer (I9).
         let sent = if out.write { Outcome::Unknown } else { Outcome::NotApplied };
+        let attempt = endpoint.health.attempt();
         let answer = self.http.send(request, budget).await.map_err(|broken| {
-            self.endpoints.shun(endpoint);
             self.endpoints.note_failure(endpoint);
             Error::Transport {
                 operation: call.operation.clone(),
@@ -216,10 +234,7 @@ impl Rest {
         if result.as_ref().is_err_and(Error::is_retryable) {
             self.endpoints.note_failure(endpoint);
         }
-        match result {
-            Err(Error::NotBorough(_)) => self.endpoints.shun(endpoint),
-            _ => self.endpoints.welcome(endpoint),
-        }
+        attempt.end(!result.as_ref().is_err_and(reached_no_router));
         result
     }
 
@@ -269,6 +284,12 @@ fn summary(error: &Error) -> String {
 
 fn is_overload(error: &Error) -> bool {
     error.problem().is_some_and(|problem| problem.kind == ProblemType::Overloaded.urn())
+}
+
+/// Whether another server has responded, such as a gateway whose router is down.
+fn reached_no_router(error: &Error) -> bool {
+    matches!(error, Error::NotBorough(_))
+        || error.problem().is_some_and(|problem| problem.status >= 500 && !is_from_borough(problem))
 }
 
 fn is_wrong_server(error: &Error) -> bool {

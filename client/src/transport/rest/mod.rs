@@ -4,6 +4,7 @@
 mod connection;
 mod endpoints;
 mod exchange;
+mod health;
 mod records;
 mod reply;
 
