@@ -5,7 +5,11 @@ export const PAUSE_MIN_MS = 20;
 export const PAUSE_MAX_MS = 1000;
 /** A key has at most 256 bytes, and this leaves room for the number of a part. */
 export const KEY_PREFIX_MAX = 240;
-export const SHUN_MS = 5000;
+/** The pause before a failed router is probed. It doubles with each failure. */
+export const PROBE_PAUSE_MIN_MS = 1000;
+export const PROBE_PAUSE_MAX_MS = 10_000;
+/** No longer than the pause that follows a probe. */
+export const PROBE_MS = 2000;
 export const UNFOLLOW_MS = 10_000;
 export const ATTEMPT_MIN_MS = 100;
 export const ROUTER_TIMEOUT_MAX_MS = 60_000;

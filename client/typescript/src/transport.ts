@@ -10,8 +10,8 @@ import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import { exchangeOf, shortcuts, type Exchange, type Fetch, type Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
-import { ATTEMPT_MIN_MS, ROUTER_TIMEOUT_MAX_MS, SHUN_MS } from "./limits.js";
-import { UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
+import { ATTEMPT_MIN_MS, PROBE_MS, PROBE_PAUSE_MAX_MS, PROBE_PAUSE_MIN_MS } from "./limits.js";
+import { ROUTER_TIMEOUT_MAX_MS, UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { checkOptions } from "./options.js";
 import { isTlsFailure, noResponse } from "./platform.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
@@ -65,8 +65,14 @@ export interface Request<R> {
 
 interface Router {
   url: string;
-  /** After a failure, other routers are preferred until then. */
-  retryAt: number;
+  /** Since it last answered a call. A probe resets nothing, because a router may answer only those. */
+  failures: number;
+  /** Zero unless calls avoid it. */
+  probeAt: number;
+}
+
+function avoid(router: Router): void {
+  router.probeAt = performance.now() + Math.min(PROBE_PAUSE_MIN_MS * 2 ** router.failures++, PROBE_PAUSE_MAX_MS);
 }
 
 const utf8 = new TextDecoder("utf-8", { fatal: true });
@@ -116,7 +122,7 @@ function normalised(text: string): string {
 
 function toRouter(text: string): Router {
   const url = normalised(text.trim());
-  if (url) return { url, retryAt: 0 };
+  if (url) return { url, failures: 0, probeAt: 0 };
   // It may contain a password, so the message does not quote it.
   throw invalid("url must be http or https, without credentials or a query");
 }
@@ -169,16 +175,20 @@ export class Transport {
       if (typeof token === "object") token = await token;
       call.token = token;
       call.check(last);
-      const router = this.#pick();
+      const router = this.#pick(attempt - 1);
       try {
-        return await this.#attempt(call, request, router, token);
+        const result = await this.#attempt(call, request, router, token);
+        router.failures = router.probeAt = 0;
+        return result;
       } catch (error) {
         last = error as BoroughError;
       }
       call.unknown ||= last.outcome === "unknown";
       const { code, status = 0, retryAfterMs } = last;
       const routerFailed = ["connection", "not-borough", "bad-response"].includes(code);
-      if (routerFailed) router.retryAt = performance.now() + SHUN_MS;
+      // Calls that fail together count once. An aborted one counts, since its signal may be a shorter timeout.
+      if (!routerFailed) router.failures = router.probeAt = 0;
+      else if (!router.probeAt) avoid(router);
       if (last.retryable && !call.signal?.aborted && router.url === this.#leader?.url) this.#unfollow();
       if (call.signal?.aborted || (code === "connection" && call.leftMs < 1)) continue;
 
@@ -209,18 +219,29 @@ export class Transport {
     this.#followFrom = performance.now() + UNFOLLOW_MS;
   }
 
-  /** The leader, the next router in turn that has not failed lately, or else the one that failed longest ago. */
-  #pick(): Router {
+  /**
+   * The leader, or else the next router in turn that is not avoided. If all are, a call's attempts go through them,
+   * starting with the one that has failed least. Calls start the probes, so an idle client has no timer.
+   */
+  #pick(earlierAttempts: number): Router {
     const routers = this.#routers;
     const now = performance.now();
+    for (const router of routers) if (router.probeAt && router.probeAt <= now && routers.length > 1) this.#probe(router);
+    const usable = routers.filter(({ probeAt }) => !probeAt);
     // No other address than those that the program gave may get its token.
-    const leader = now >= this.#followFrom && routers.find(({ url }) => url === this.#leader?.url);
-    if (leader) return leader;
-    for (let left = routers.length; left > 0; left--) {
-      const router = routers[this.#turn++ % routers.length];
-      if (router && router.retryAt <= now) return router;
-    }
-    return routers.reduce((a, b) => (a.retryAt <= b.retryAt ? a : b));
+    const leader = now >= this.#followFrom ? usable.find(({ url }) => url === this.#leader?.url) : undefined;
+    return (leader ??
+      usable[this.#turn++ % usable.length] ??
+      [...routers].sort((a, b) => a.failures - b.failures)[earlierAttempts % routers.length]) as Router;
+  }
+
+  /** It counts as failed until it succeeds. A gateway may hide the path, so any status below 500 will do. */
+  #probe(router: Router): void {
+    avoid(router);
+    this.#exchange(router.url, "/readyz", { method: "GET", headers: {}, body: undefined, signal: undefined }, PROBE_MS).then(
+      ({ status }) => status < 500 && (router.probeAt = 0),
+      () => undefined,
+    );
   }
 
   /** Throws only `BoroughError`s, whose outcome is that of this attempt. */
