@@ -134,6 +134,13 @@ class Broken(Exception):
         self.tls_refused = _is_tls_refusal(cause)
 
 
+class NoConnectionFree(Broken):
+    """The attempt waited for `max_connections` until its time was up, which says nothing about its router."""
+
+    def __init__(self) -> None:
+        super().__init__(None, sent=False)
+
+
 def _is_tls_refusal(error: BaseException | None) -> bool:
     """Whether the certificate or the protocol is wrong. The other subclasses of SSLError mean a broken connection."""
     if error is None:
@@ -201,7 +208,8 @@ class Call(Generic[R]):
         return Outgoing(request.method, request.target, headers, request.body)
 
     def broken(self, cause: Broken) -> BoroughError:
-        self._settings.routers.shun(self.router)
+        if not isinstance(cause, NoConnectionFree):
+            self._settings.routers.avoid(self.router)
         self._wrong_servers += not cause.sent and cause.tls_refused
         kind = errors.DeadlineExceeded if cause.timed_out else errors.ConnectionFailed
         message = f"{self.request.operation}: no response from {self.router} ({cause})"
@@ -217,10 +225,13 @@ class Call(Generic[R]):
             self._settings.routers.note_leader(headers["borough-leader"], headers.get("borough-shard"))
         try:
             if from_router and (200 <= status < 300 or (status == 304 and "if-none-match" in self.request.headers)):
-                return self.request.read(reply)
+                result = self.request.read(reply)
+                self._settings.routers.answered(self.router)
+                return result
             error = self._problem(reply)
+            self._settings.routers.answered(self.router)
         except errors.MALFORMED as cause:
-            self._settings.routers.shun(self.router)
+            self._settings.routers.avoid(self.router)
             # Errors get logged, and the `repr` of a Unicode error has the whole body.
             why = f"{type(cause).__name__}: {cause}"
             message = f"{self.request.operation}: the response from {self.router} is damaged ({why})"

@@ -1,4 +1,8 @@
-"""The routers that a client knows, and whose turn it is."""
+"""The routers that a client knows, and whose turn it is.
+
+After a failure, calls avoid a router until it has answered a probe. Calls start the probes, so an idle client sends
+nothing. Threads need no lock here, because a race costs at most one more probe or attempt.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,11 @@ from ._errors import InvalidRequest
 
 Ca = str | os.PathLike[str] | ssl.SSLContext
 
-_SHUN_SECONDS = 1.0
+PROBE_SECONDS = 2.0
+"""No longer than the pause that follows a probe."""
+# The pause before a probe doubles with each failure.
+_PAUSE_SECONDS_MIN = 1.0
+_PAUSE_SECONDS_MAX = 10.0
 _UNFOLLOW_SECONDS = 10.0
 
 
@@ -26,26 +34,53 @@ class Routers:
         if not self.urls:
             raise InvalidRequest("the client needs at least one router")
         self._turns = itertools.count(random.randrange(len(self.urls)))
-        self._shunned_until = dict.fromkeys(self.urls, 0.0)
+        self._failures = dict.fromkeys(self.urls, 0)
+        """Since each last answered a call. A probe resets nothing, because a router may answer only those."""
+        self._probe_at: dict[str, float] = {}
+        """Of those that calls avoid."""
         self._follows = follow_leader
         self._leader: str | None = None
         self._shard: str | None = None
         self._follow_from = 0.0
 
     def pick(self, failed: Sequence[str]) -> str:
-        """The leader, or else round robin over those that respond, and that have failed this call least often."""
+        """The leader, or else round robin over those that are not avoided and have failed this call least often."""
         if len(self.urls) == 1:
             return self.urls[0]
-        leader, now = self._leader, time.monotonic()
+        usable = [url for url in self.urls if url not in self._probe_at]
+        if not usable:
+            return min(self.urls, key=lambda url: (failed.count(url), self._failures[url]))
         # No other address than those that the program gave may get its token.
-        if leader in self._shunned_until and now >= self._follow_from:
+        if (leader := self._leader) in usable and time.monotonic() >= self._follow_from:
             return leader
-        turn = next(self._turns) % len(self.urls)
-        in_turn = self.urls[turn:] + self.urls[:turn]
-        return min(in_turn, key=lambda url: (self._shunned_until[url] > now, failed.count(url)))
+        turn = next(self._turns) % len(usable)
+        return min(usable[turn:] + usable[:turn], key=failed.count)
 
-    def shun(self, url: str) -> None:
-        self._shunned_until[url] = time.monotonic() + _SHUN_SECONDS
+    def avoid(self, url: str) -> None:
+        # Calls that fail together count once. A single router gets every call anyway.
+        if url not in self._probe_at and len(self.urls) > 1:
+            self._pause(url)
+
+    def answered(self, url: str) -> None:
+        self._failures[url] = 0
+        self._probe_at.pop(url, None)
+
+    def claim_probes(self) -> list[str]:
+        """Those to probe now. A probe counts as failed until it succeeds, so a fork or a closed loop may lose it."""
+        due = [url for url, at in self._probe_at.copy().items() if at <= time.monotonic()]
+        for url in due:
+            self._pause(url)
+        return due
+
+    def probed(self, url: str, status: int) -> None:
+        # A gateway may hide the path.
+        if status < 500:
+            self._probe_at.pop(url, None)
+
+    def _pause(self, url: str) -> None:
+        pause = min(_PAUSE_SECONDS_MIN * 2 ** min(self._failures[url], 20), _PAUSE_SECONDS_MAX)
+        self._probe_at[url] = time.monotonic() + pause
+        self._failures[url] += 1
 
     def note_leader(self, url: str, shard: str | None) -> None:
         if not self._follows:

@@ -13,7 +13,7 @@ from typing import Any, TypeAlias, TypeVar
 
 import anyio
 
-from .._call import Broken
+from .._call import NoConnectionFree
 from .._forks import disown_inherited
 from .._http import HAS_PARSER, Incoming, Outgoing
 from .connection import Connection, HttpxConnection, SocketConnection
@@ -82,6 +82,7 @@ class _Pool:
     def __init__(self, most: int) -> None:
         self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
         self.slots = asyncio.Semaphore(most)
+        self.probes: dict[str, asyncio.Future[None]] = {}
 
     async def acquire(self, deadline: float) -> bool:
         if not self.slots.locked():
@@ -117,7 +118,7 @@ class Connections:
     async def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
         pool, connection = self._pool(), None
         if not background and not await pool.acquire(deadline):
-            raise Broken(None, sent=False)
+            raise NoConnectionFree
         try:
             idle = pool.idle[router]
             connection = idle.pop() if idle else self._kind(router, self._tls)
@@ -132,8 +133,16 @@ class Connections:
             if connection is not None:
                 await connection.close()
 
+    def start_probe(self, router: str, probe: Callable[[str], Awaitable[None]]) -> None:
+        probes = self._pool().probes
+        if router not in probes or probes[router].done():
+            probes[router] = asyncio.ensure_future(probe(router))
+
     async def close(self) -> None:
         if pool := self._own_pools().pop(asyncio.get_running_loop(), None):
+            for probe in pool.probes.values():
+                probe.cancel()
+            await asyncio.gather(*pool.probes.values(), return_exceptions=True)
             for idle in list(pool.idle.values()):
                 while idle:
                     await idle.pop().close()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
@@ -14,12 +15,14 @@ from .._cache import Cache, Entry, Name
 from .._call import Broken, Call, IdempotencyKey, Request, Settings
 from .._codec import Codec
 from .._errors import BoroughError
+from .._http import Outgoing
 from .._json import Json, parser, spelled
 from .._ops import Op, Ref
 from .._results import Deletion, Document, Written, typed
+from .._routers import PROBE_SECONDS
 from .._session import Session
 from .._wire import BATCH_ITEMS_MAX, Duration, freshness, partition_path
-from .runtime import Connections, Deferred, resolve, sleep
+from .runtime import Connections, Deferred, Interrupted, resolve, sleep
 
 R = TypeVar("R")
 Token = str | Callable[[], Deferred[str]]
@@ -48,6 +51,8 @@ class Sender:
     async def run(self, call: Call[R]) -> R:
         try:
             while True:
+                for router in self.settings.routers.claim_probes():
+                    self.connections.start_probe(router, self._probe)
                 try:
                     request = call.begin(await self._token(call.request.operation, call.deadline))
                     try:
@@ -56,6 +61,10 @@ class Sender:
                         )
                     except Broken as broken:
                         raise call.broken(broken) from broken.cause
+                    except Interrupted:
+                        # A caller with a shorter timeout of its own would meet a silent router again and again.
+                        self.settings.routers.avoid(call.router)
+                        raise
                     return call.received(response)
                 except BoroughError as error:
                     pause = call.pause(error, renews_token=callable(self.token))
@@ -63,6 +72,12 @@ class Sender:
         finally:
             if self.settings.cache and call.request.changes:
                 self.settings.cache.wrote(call.request.changes)
+
+    async def _probe(self, router: str) -> None:
+        request = Outgoing("GET", "/readyz", dict(self.settings.headers), None)
+        with suppress(Broken):
+            status, _, _ = await self.connections.send(router, request, time.monotonic() + PROBE_SECONDS, True)
+            self.settings.routers.probed(router, status)
 
     async def _token(self, operation: str, deadline: float) -> str | None:
         if not callable(self.token):

@@ -18,9 +18,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Annotated, Any, TypeVar
 
-from .._call import Broken
+from .._call import NoConnectionFree
 from .._forks import disown_inherited
 from .._http import HAS_PARSER, Incoming, Outgoing
+from .._routers import PROBE_SECONDS
 from .connection import Connection, HttpxConnection, SocketConnection
 
 T = TypeVar("T")
@@ -106,6 +107,7 @@ class _Pool:
     def __init__(self, most: int) -> None:
         self.pid = os.getpid()
         self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
+        self.probes: dict[str, threading.Thread] = {}
         self.calls: set[object] = set()
         """Those with a slot. Unlike a count, it lets an interrupted call leave without knowing whether it got one."""
         self._most, self._admitting, self._turn = most, threading.RLock(), threading.Lock()
@@ -135,14 +137,17 @@ class Connections:
         self._tls, self._most = tls, most
         self._pool = _Pool(most)
 
-    def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
+    def _own_pool(self) -> _Pool:
         if self._pool.pid != os.getpid():
             disown_inherited()
-            self.close()
-        pool, connection, call = self._pool, None, object()
+            self._replace_pool()
+        return self._pool
+
+    def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
+        pool, connection, call = self._own_pool(), None, object()
         try:
             if not background and not pool.admit(call, deadline):
-                raise Broken(None, sent=False)
+                raise NoConnectionFree
             idle = pool.idle[router]
             connection = _take(idle) or self._kind(router, self._tls)
             result = connection.send(request, deadline)
@@ -158,7 +163,22 @@ class Connections:
             if connection is not None:
                 connection.close()
 
+    def start_probe(self, router: str, probe: Callable[[str], None]) -> None:
+        probes = self._own_pool().probes
+        # Looking up a name has no time limit.
+        if router not in probes or not probes[router].is_alive():
+            thread = threading.Thread(target=probe, args=[router], name="borough-probe", daemon=True)
+            # No thread can start while the interpreter exits.
+            with suppress(RuntimeError):
+                thread.start()
+                probes[router] = thread
+
     def close(self) -> None:
+        for probe in list(self._own_pool().probes.values()):
+            probe.join(PROBE_SECONDS)
+        self._replace_pool()
+
+    def _replace_pool(self) -> None:
         pool, self._pool = self._pool, _Pool(self._most)
         for idle in list(pool.idle.values()):
             while connection := _take(idle):
