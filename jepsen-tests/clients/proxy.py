@@ -150,6 +150,8 @@ class Proxy:
         self.choose = choose
         self.defect = defect
         self.log: list[Exchange] = []
+        self.probes: list[Exchange] = []
+        self.frozen: set[str] = set()
         self.held: list[tuple[str, Message]] = []
         self.writes: set[asyncio.Task[Message]] = set()
         self.connections: set[asyncio.Task[None]] = set()
@@ -193,9 +195,11 @@ class Proxy:
     async def exchange(self, router: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> bool:
         """Handles one request, and returns whether the connection stays open."""
         request = await read_message(reader)
-        fault = self.choose(request)
-        exchange = Exchange(request, fault.do, f"http://127.0.0.1:{writer.get_extra_info('sockname')[1]}")
-        self.log.append(exchange)
+        url = f"http://127.0.0.1:{writer.get_extra_info('sockname')[1]}"
+        is_probe = request.start.startswith("GET /readyz ")
+        fault = Fault("swallow") if url in self.frozen else Fault() if is_probe else self.choose(request)
+        exchange = Exchange(request, fault.do, url)
+        (self.probes if is_probe else self.log).append(exchange)
         if self.defect == "ignores-retry-after":
             fault = Fault(fault.do, None, fault.first)
         if self.defect == "never-extends" and ":extendLease" in request.start:

@@ -5,6 +5,7 @@ import functools
 import itertools
 import json
 import re
+import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -28,6 +29,7 @@ SCHEMA = {
     }
 }
 DEADLINE_MS = 40_000
+REPEAT_PAUSE_SECONDS = 0.1
 # A case with short times may fail because the machine is busy. It then runs again with longer ones.
 TIME_SCALES = (1, 3, 9)
 
@@ -159,6 +161,7 @@ class Run:
             self.variables = self.variables | {"router": {str(number): url for number, url in enumerate(urls)}}
             for number, template in enumerate(scenario["steps"], 1):
                 step = self.expand(template)
+                proxy.frozen = set(step.pop("frozen", proxy.frozen))
                 try:
                     await (self.call(proxy, **step) if "call" in step else self.inspect(step))
                 except Failure as failure:
@@ -178,9 +181,16 @@ class Run:
         audited: bool = False,
         keep: str | None = None,
         times: int = 1,
+        for_ms: int = 0,
+        probed: list[str] | None = None,
     ) -> None:
         self.rules = [self.rule(entry, faults_to) for entry in faults]
         proxy.log.clear()
+        proxy.probes.clear()
+        end = time.monotonic() + for_ms / 1000
+        while time.monotonic() < end:
+            require(call["op"], expect, await self.driver.call(self.client | (client or {}), call, within_ms / 1000))
+            await asyncio.sleep(REPEAT_PAUSE_SECONDS)
         for _ in range(times):
             result = await self.driver.call(self.client | (client or {}), call, within_ms / 1000)
         await proxy.settle()
@@ -195,6 +205,7 @@ class Run:
         if unused := [rule.fault.do for rule in self.rules if not rule.used]:
             raise Failure(f"no request met the faults {unused}; the result was {json.dumps(result)[:600]}")
         check_requests(proxy.log, **(requests or {}))
+        check_requests(proxy.probes, routers=probed, headers={"authorization": ""})
 
     async def inspect_all(self, steps: list[dict[str, Any]]) -> None:
         for step in steps:

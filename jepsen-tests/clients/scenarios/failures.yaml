@@ -102,6 +102,38 @@
     - *given
     - {call: {with: *add, deadline_ms: 5000}, faults: [stall], expect: {ok: {document: {n: 2}}}}
 
+- name: a frozen router costs one attempt, and then gets only probes until it answers one
+  routers: [up, up, up]
+  client: {token: bo_secret}
+  steps:
+    - *given
+    - {call: &get {op: get, collection: docs, id: $a}, times: 3, requests: {count: 3}, probed: []}
+    - frozen: [<router.1>]
+    - {call: {with: *add, deadline_ms: 4000}, times: 3, expect: {ok: {document: {n: 4}}}, requests: {count: 4}}
+    - call: *get
+      for_ms: 2000
+      expect: &read {ok: {document: {n: 4}}}
+      requests: {routers: [<router.0>, <router.2>]}
+      probed: [<router.1>]
+    - frozen: []
+    - {call: *get, for_ms: 6000, expect: *read, requests: {routers: [<router.0>, <router.1>, <router.2>]}}
+
+- name: calls need no probe to find the router that is back, if all have failed
+  routers: [up, up]
+  steps:
+    - *given
+    - frozen: [<router.0>, <router.1>]
+    - {call: {with: *get, deadline_ms: 600}, expect: {error: {outcome: not-applied}}}
+    - frozen: [<router.0>]
+    - {call: {with: *add, deadline_ms: 4000}, expect: {ok: {document: {n: 2}}}, requests: {at_most: 2}}
+    - {call: *get, times: 3, requests: {routers: [<router.1>]}}
+
+- name: a single router is not probed
+  steps:
+    - *given
+    - {call: {with: *get, deadline_ms: 1500}, faults: [{do: lose-request, always: true}], probed: []}
+    - {call: *get, expect: {ok: {document: {n: 1}}}, probed: []}
+
 - name: every attempt carries the bearer token
   steps:
     - client: {token: bo_secret}

@@ -27,6 +27,16 @@
   steps:
     - {call: *get, times: 6, faults: [*names], requests: {count: 6, routers: [<router.0>, <router.2>]}}
 
+- name: a frozen leader is not followed again
+  routers: [up, up, up]
+  client: *following
+  steps:
+    - {call: *get, faults: [*names]}
+    - frozen: [<router.1>]
+    - {call: {with: *get, deadline_ms: 4000}, faults: [*plain], requests: {count: 2}}
+    - wait_ms: 10000
+    - {call: *get, times: 2, faults: [*plain], requests: {routers: [<router.0>, <router.2>]}}
+
 - name: no leader is followed by default
   routers: [up, up, up]
   steps:
