@@ -45,7 +45,7 @@ const STOP_AFTER_FAILURE_MAX: Duration = Duration::from_secs(20);
 /// Why the node ended.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// Exit code 74.
+    /// Exit code 74, unless the cause may pass.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     #[error("listen on {addr}: {source}")]

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use borough_client::Error as ClientError;
+use borough_node_storage::disk::may_pass;
 use borough_transfer::stdio::StdoutClosed;
 pub use borough_transfer::stdio::{print, say};
 pub(crate) use borough_transfer::stdio::{print_data, print_raw, say_lines};
@@ -14,7 +15,7 @@ use crate::settings::ConfigError;
 const FAILED: u8 = 1;
 /// Usage, as clap leaves it.
 const USAGE: u8 = 2;
-/// `EX_IOERR`: the data directory cannot be used.
+/// `EX_IOERR`: the data directory cannot be used, and a restart would not change that.
 const DATA_DIR: u8 = 74;
 /// `EX_CONFIG`.
 const CONFIG: u8 = 78;
@@ -41,6 +42,8 @@ impl Failure {
     pub fn code(&self) -> u8 {
         match self {
             Self::Usage(_) => USAGE,
+            // Supervisors give up after the other codes.
+            _ if may_pass(&self.to_string()) => FAILED,
             Self::Config(_) | Self::SinkConfig(_) | Self::Security(_) => CONFIG,
             Self::DataDir(_) => DATA_DIR,
             Self::Failed(_) => FAILED,
@@ -90,4 +93,21 @@ pub fn mask_password(text: &str) -> String {
 /// Says what a command has changed that cannot be undone, or that makes the cluster less safe.
 pub(crate) fn warn(change: &str) {
     say(&format!("warning: {change}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::errno::Errno;
+
+    use super::*;
+
+    #[test]
+    fn only_a_lasting_cause_stops_a_supervisor() {
+        let codes = |errno: Errno| {
+            let message = format!("open x: {}", std::io::Error::from(errno));
+            [Failure::DataDir(message.clone()).code(), Failure::Security(message).code()]
+        };
+        assert_eq!([Errno::ENOSPC, Errno::EDQUOT, Errno::EMFILE].map(codes), [[FAILED; 2]; 3]);
+        assert_eq!(codes(Errno::EACCES), [DATA_DIR, CONFIG]);
+    }
 }

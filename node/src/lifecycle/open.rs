@@ -59,7 +59,7 @@ pub(super) async fn check(
         return Err(dir.error(detail).into());
     }
     // Before the first write, so that the release which wrote the directory can still run from it.
-    migrate::check_room(&dir.path().join(ENGINE_DIR)).map_err(|error| dir.error(error.to_string()))?;
+    migrate::check_room(&dir.path().join(ENGINE_DIR)).map_err(|error| RunError::Failed(error.to_string()))?;
     let admitted = identity.as_ref().and_then(|identity| Run::recorded(&stored, identity.node));
     let lineage = runs::next(dir, admitted, config.take_identity)?;
     super::security::check_exposure(config, &stored)?;
@@ -113,7 +113,9 @@ pub(super) async fn recover(
     let lacking = survey.acknowledged.iter().find(|it| fencing::lacks(&wal, &registry, it));
     if let Some(&wire::Acknowledged { replica, term, index }) = lacking.filter(|_| !config.take_identity) {
         tracing::error!(replica, term, index, "the log lacks entries that this node acknowledged");
-        runs::mark_outdated(&dir, &lineage)?;
+        if let Err(error) = runs::mark_outdated(&dir, &lineage) {
+            tracing::warn!(%error, "failed to mark the directory as outdated");
+        }
         return Err(dir.error(Refusal::LostWrites.to_string()).into());
     }
     progress.begin("opening the storage engine", 0);

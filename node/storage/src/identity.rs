@@ -300,6 +300,7 @@ mod tests {
         let first = DataDir::open(temp.path()).unwrap();
         let error = DataDir::open(temp.path()).unwrap_err();
         assert!(error.to_string().contains("another process"), "{error}");
+        assert!(crate::disk::may_pass(&error.to_string()), "{error}");
         let incarnation = first.incarnation.clone();
         drop(first);
         assert_eq!(DataDir::open(temp.path()).unwrap().incarnation, incarnation);

@@ -256,7 +256,7 @@ fn lock(root: &Path) -> Result<File, String> {
     match lock.try_lock() {
         Ok(()) => Ok(lock),
         Err(TryLockError::WouldBlock) => {
-            Err("in use by another process; stop that process or choose another --data-dir".to_owned())
+            Err(format!("{}; stop that process or choose another --data-dir", crate::disk::IN_USE))
         }
         Err(TryLockError::Error(error)) => Err(format!("lock it: {error}")),
     }

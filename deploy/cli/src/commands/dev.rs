@@ -42,7 +42,8 @@ const RESTART_PAUSES: Backoff = Backoff { first: Duration::from_millis(200), max
 pub async fn run(args: DevArgs) -> Result<(), Failure> {
     let zones = zones(&args)?;
     let dir = &args.data_dir;
-    let _lock = claim(dir).map_err(|error| Failure::DataDir(format!("{error:#}")))?;
+    create(dir).map_err(|error| Failure::DataDir(format!("{error:#}")))?;
+    let _lock = lock(dir)?;
     Ok(run_in(&args, zones, dir).await?)
 }
 
@@ -148,7 +149,8 @@ async fn serve(
             let (id, dir) = (node.identity().map_or(0, |own| own.node), node.data_dir.display());
             say(&format!("borough dev: node {id} was removed from the cluster; you can delete {dir}"));
         }
-        description.refresh(cluster)?;
+        // A full disk must not end the cluster. The next round tries again.
+        let _unwritten = description.refresh(cluster);
         tokio::time::sleep(LOOK_EVERY).await;
     }
 }
@@ -204,11 +206,10 @@ fn secure_ready_message(cluster: &LocalCluster, secure: &Secure) -> String {
     lines.join("\n  ")
 }
 
-fn claim(dir: &Path) -> Result<File> {
+fn create(dir: &Path) -> Result<()> {
     git::create_ignored(dir).with_context(|| format!("create {}", dir.display()))?;
     borough_node_storage::identity::make_private(dir)
-        .with_context(|| format!("make {} private", dir.display()))?;
-    lock(dir)
+        .with_context(|| format!("make {} private", dir.display()))
 }
 
 /// Two of them on one directory would fight over the nodes' data.
@@ -348,7 +349,7 @@ mod tests {
         use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        claim(dir.path()).unwrap();
+        create(dir.path()).unwrap();
         assert_eq!(dir.path().metadata().unwrap().permissions().mode() & 0o777, 0o700);
     }
 

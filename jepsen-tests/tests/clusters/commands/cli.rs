@@ -573,7 +573,7 @@ async fn dev_twice(dir: &Path) -> anyhow::Result<()> {
     let args = ["dev", "--port", "0", "--data-dir", &data_dir].map(str::to_owned);
     let mut second = Process::start("dev-second", dir, &args, &[])?;
     let ended = second.wait_end(LIMIT).await?;
-    ensure!(matches!(ended.code(), Some(1 | 74)), "exit code {ended}: {}", second.stderr());
+    ensure!(ended.code() == Some(1), "exit code {ended}: {}", second.stderr());
     dev.wait_whole(3).await?;
     dev.stop().await
 }

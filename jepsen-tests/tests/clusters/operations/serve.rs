@@ -159,7 +159,7 @@ async fn a_loopback_database_keeps_its_data_when_it_gets_an_address_and_moves() 
     let url = server.line("ready: ", LIMIT).await?;
     site.ok(&format!(r#"put users 1 {{"a":1}} --router {url}"#)).await?;
     site.ok(&format!("token create admin --right read --router {url}")).await?;
-    site.fails("serve --data-dir ~/old --address @1", 74, "another `borough serve`").await?;
+    site.fails("serve --data-dir ~/old --address @1", 1, "another `borough serve`").await?;
     site.fails("invite @2 --data-dir ~/old --out ~/2", 1, "give it an address first").await?;
     server.kill()?;
 

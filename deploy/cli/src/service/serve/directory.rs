@@ -128,7 +128,11 @@ impl Directory {
     }
 
     fn taken(&self) -> Failure {
-        self.error("another `borough serve` is using it; stop that one, or choose another --data-dir")
+        // The other one may be about to end, so a supervisor must try again.
+        Failure::Failed(anyhow::anyhow!(
+            "data directory {}: another `borough serve` is using it; stop that one, or choose another --data-dir",
+            self.0.display()
+        ))
     }
 
     /// Creates and locks a directory that did not exist when this start looked.

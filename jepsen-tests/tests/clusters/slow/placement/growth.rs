@@ -37,7 +37,7 @@ async fn growth() -> anyhow::Result<()> {
             grow(&mut cluster),
         )
         .await;
-    cases.run("a data directory in use is refused (74)", locked(&cluster)).await;
+    cases.run("a data directory in use is refused (1)", locked(&cluster)).await;
     cases.run("a data directory of another cluster is refused (74)", foreign(&cluster)).await;
     cases.run("bad configuration is refused (78), all faults at once", bad_config(cluster.dir())).await;
     if cases.failed() {
@@ -158,7 +158,7 @@ async fn locked(cluster: &Cluster) -> anyhow::Result<()> {
     let running = cluster.nodes.last().context("no node")?;
     let mut second = Process::start("second", cluster.dir(), &node_args(&running.data_dir, &[]), &[])?;
     let status = second.wait_end(LIMIT).await?;
-    check_eq!(status.code(), Some(74), "exit code: {}", second.stderr());
+    check_eq!(status.code(), Some(1), "exit code: {}", second.stderr());
     let dir = running.data_dir.to_string_lossy().into_owned();
     ensure!(second.stderr().contains(&dir), "the directory is not named: {}", second.stderr());
     // The one that has it goes on, under its own name.
