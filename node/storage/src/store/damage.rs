@@ -6,6 +6,8 @@ use std::cell::Cell;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use super::StoreError;
+
 thread_local! {
     static CONTAINED: Cell<bool> = const { Cell::new(false) };
 }
@@ -22,6 +24,15 @@ pub(super) fn catch_panic<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     let result = catch_unwind(AssertUnwindSafe(work));
     CONTAINED.set(outer);
     result.map_err(|payload| panic_message(payload.as_ref()))
+}
+
+/// What a panic with this `message` means. Engines also panic if they cannot write or start a thread, which is no damage.
+pub(super) fn of_panic(operation: &'static str, space: String, message: &str) -> StoreError {
+    if crate::disk::may_pass(message) {
+        StoreError::Engine { operation, space, detail: message.to_owned() }
+    } else {
+        StoreError::Damaged { space, detail: format!("{operation}: {message}") }
+    }
 }
 
 /// Whether an engine's I/O error indicates corruption. Truncated or missing files do; a full or failing disk

@@ -30,7 +30,7 @@ use borough_proto::ReplicaId;
 use self::pool::Workers;
 use self::space::FjallSpace;
 use self::tree::Tree;
-use super::damage::{catch_panic, is_damage};
+use super::damage::{catch_panic, is_damage, of_panic};
 use super::files::{
     allocated_bytes, create_dir, empty_trash, failed, list_spaces, parse_space, remove_dir, sync_dir,
 };
@@ -268,6 +268,6 @@ pub(crate) fn run<T>(
         ))) => Err(StoreError::Engine { operation, space: space.to_string(), detail: error.to_string() }),
         Ok(Err(Fault::Fjall(error))) => Err(damaged(format!("{operation}: {error}"))),
         Ok(Err(Fault::Damaged(detail))) => Err(damaged(detail)),
-        Err(panicked) => Err(damaged(format!("{operation}: {panicked}"))),
+        Err(panicked) => Err(of_panic(operation, space.to_string(), &panicked)),
     }
 }

@@ -6,6 +6,8 @@
 //!   number, because sled treats corruption in the middle of its log as the end and would reopen with older
 //!   data. Further back it skips corruption, so `verify` looks for that before a database is opened.
 //! - It panics on corruption, so every call converts panics to [`StoreError::Damaged`] (I10).
+//! - If it cannot finish writing the index of its log, its next opening takes the remains for corruption. They are
+//!   removed first.
 //! - It stores pages above 128 KiB as separate files that it never syncs, and a page holds up to 17 values.
 //!   Large values are therefore split into chunks, under keys that scans do not return.
 //! - Its threads can deadlock when writes outrun the disk. `parts` applies backpressure to writers. sled's
@@ -40,8 +42,8 @@ use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -53,14 +55,14 @@ use sled::{Db, IVec, Mode, Tree};
 use self::checkpoint::Checkpoint;
 use self::eviction::Eviction;
 use self::parts::{BATCH_WEIGHT_MAX, Op, Throttle};
-use super::damage::{catch_panic, is_damage};
+use super::damage::{catch_panic, is_damage, of_panic};
 use super::files::{
     allocated_bytes, create_dir, empty_trash, failed, list_spaces, remove_dir, sync_dir, sync_file_if_any,
 };
 use super::slots::Slots;
 use super::value::{self, CHUNKED, Manifest, WHOLE};
 use super::{Batch, Engine, KeyRange, Pace, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
-use crate::keeper::{FixedFiles, Keeper};
+use crate::keeper::{FixedFiles, Keeper, entries};
 
 /// The largest value that is stored in one piece, and the size of a chunk. 17 of them stay below 128 KiB.
 const CHUNK_BYTES: usize = 6 << 10;
@@ -221,8 +223,8 @@ struct SledSpace {
     dir: PathBuf,
     /// `None` once the space was dropped.
     open: RwLock<Option<Open>>,
-    /// Set by a panic inside sled, whose state is then unknown.
-    damaged: AtomicBool,
+    /// The message of a panic inside sled, whose state is then unknown.
+    panic: OnceLock<String>,
     /// Whether any value may be chunked. Until one is, writes need not read the values that they replace.
     chunked: AtomicBool,
     writes: AtomicU64,
@@ -289,7 +291,7 @@ impl SledSpace {
             files: Mutex::new(restore::files_in(&dir)),
             dir,
             open: RwLock::new(Some(Open { db, eviction })),
-            damaged: AtomicBool::new(false),
+            panic: OnceLock::new(),
             chunked: AtomicBool::new(chunked),
             writes: AtomicU64::new(0),
             applying: Mutex::default(),
@@ -302,7 +304,7 @@ impl SledSpace {
     /// Waits for running calls, then closes the database. Later calls fail.
     fn close(&self) {
         let open = self.open.write().take();
-        if self.damaged.load(Ordering::Relaxed) {
+        if self.panic.get().is_some() {
             // Closing would wait for threads that the panic may have killed, so leak the memory instead.
             std::mem::forget(open);
         }
@@ -314,7 +316,15 @@ impl SledSpace {
         work: impl FnOnce(&Open) -> Result<T, Fault>,
     ) -> Result<T, StoreError> {
         match &*self.open.read() {
-            Some(open) => self.guard(operation, || work(open)),
+            Some(open) => self.guard(operation, || work(open)).map_err(|error| {
+                // After a failed write, sled may miss pages that never reached its file. The log still has their data.
+                match error.is_damage().then(|| open.db.context.global_error()) {
+                    Some(Err(sled::Error::Io(source))) if !is_damage(&source) => {
+                        failed(operation, &self.dir)(source)
+                    }
+                    _ => error,
+                }
+            }),
             None => Err(StoreError::Dropped { operation, space: self.id.to_string() }),
         }
     }
@@ -324,8 +334,8 @@ impl SledSpace {
         operation: &'static str,
         work: impl FnOnce() -> Result<T, Fault>,
     ) -> Result<T, StoreError> {
-        if self.damaged.load(Ordering::Relaxed) {
-            return Err(self.damaged_error("the engine panicked earlier".to_owned()));
+        if let Some(message) = self.panic.get() {
+            return Err(of_panic(operation, self.id.to_string(), message));
         }
         match catch_panic(work) {
             Ok(Ok(done)) => Ok(done),
@@ -335,10 +345,7 @@ impl SledSpace {
                 Err(convert(operation, self.id, &self.dir, error)),
             ),
             Ok(Err(Fault::PartialBatch)) => Err(self.engine_error(operation, PARTIAL_BATCH.to_owned())),
-            Err(panicked) => {
-                self.damaged.store(true, Ordering::Relaxed);
-                Err(self.damaged_error(format!("{operation}: {panicked}")))
-            }
+            Err(message) => Err(of_panic(operation, self.id.to_string(), self.panic.get_or_init(|| message))),
         }
     }
 
@@ -597,6 +604,9 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
     while is_locked(dir) && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(10));
     }
+    for path in entries(dir).filter(|path| path.extension().is_some_and(|it| it == "generating")) {
+        std::fs::remove_file(&path).map_err(failed("remove", &path))?;
+    }
     let opened = catch_panic(|| -> Result<_, Fault> {
         let db = sled::Config::new()
             .path(dir)
@@ -623,7 +633,8 @@ fn open_db(id: SpaceId, dir: &Path, eviction: &Eviction) -> Result<(Db, bool, u6
         // Our settings never change, so a mismatch means that sled's configuration file is corrupt.
         Ok(Err(Fault::Sled(sled::Error::Unsupported(detail)))) => Err(damaged(detail)),
         Ok(Err(Fault::Sled(error))) => Err(convert("open", id, dir, error)),
-        Ok(Err(Fault::Damaged(detail))) | Err(detail) => Err(damaged(detail)),
+        Ok(Err(Fault::Damaged(detail))) => Err(damaged(detail)),
+        Err(message) => Err(of_panic("open", id.to_string(), &message)),
         Ok(Err(Fault::PartialBatch)) => Err(damaged(PARTIAL_BATCH.to_owned())),
     }
 }

@@ -72,3 +72,28 @@ fn the_lock_of_an_open_database_is_seen_without_creating_a_file() {
     let _space = engine.open_space(id(1, 0)).unwrap();
     assert!(is_locked(&engine.dir.join(id(1, 0).to_string())));
 }
+
+#[test]
+fn an_opening_that_ran_out_of_space_leaves_no_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = || SledEngine::open(dir.path(), 1 << 20, 1).unwrap().open_space(id(1, 0)).unwrap();
+    let space = open();
+    space.apply(batch([put("a", b"kept")])).unwrap();
+    space.flush().unwrap();
+    drop(space);
+    std::fs::write(dir.path().join("r1-g0/snap.000000000000FFFF.generating"), b"").unwrap();
+    assert_eq!(open().get(b"a").unwrap().unwrap(), &b"kept"[..]);
+}
+
+#[test]
+fn a_panic_for_lack_of_space_is_no_damage() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = SledEngine::open(dir.path(), 1 << 20, 1).unwrap();
+    let full = format!("{:?}", std::io::Error::from(nix::errno::Errno::ENOSPC));
+    for (replica, message, is_damage) in [(1, full.as_str(), false), (2, "bad page", true)] {
+        engine.open_space(id(replica, 0)).unwrap();
+        let space = engine.slots.enter(id(replica, 0)).open().unwrap();
+        let error = space.with_open::<()>("test", |_| panic!("{message}")).unwrap_err();
+        assert_eq!([error.is_damage(), space.get(b"a").unwrap_err().is_damage()], [is_damage; 2], "{error}");
+    }
+}
