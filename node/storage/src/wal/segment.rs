@@ -241,7 +241,8 @@ pub(super) fn create_zeroed(
         file.sync_all()?;
         Ok(file)
     };
-    write().map_err(WalError::io("allocate segment", path))
+    // A partial file would keep the last free bytes from everything else.
+    write().inspect_err(|_| drop(std::fs::remove_file(path))).map_err(WalError::io("allocate segment", path))
 }
 
 /// Allocates blocks that read as zeros. Returns `false` if that is impossible without writing them.

@@ -244,8 +244,14 @@ fn make_spares(
                     tracing::warn!(%error, source = ?std::error::Error::source(&error), "failed to allocate a log segment");
                     // If the directory was deleted, the writer needs this file before it can restore the others.
                     let _ = std::fs::create_dir(dir);
-                    if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {
-                        return;
+                    loop {
+                        if stop.recv_timeout(RETRY) == Err(RecvTimeoutError::Disconnected) {
+                            return;
+                        }
+                        // An attempt that cannot succeed would take the last free bytes for a moment.
+                        if !crate::disk::free_bytes(dir).is_ok_and(|free| free < bytes) {
+                            break;
+                        }
                     }
                 }
             }
