@@ -175,6 +175,11 @@ pub(crate) fn check_disk(node: &Node) {
     reserve.keep(if node.engine_kind() == EngineKind::Sled && !in_use { reserve_on_sled(node) } else { 0 });
     reserve.free.store(free, Ordering::Relaxed);
     reserve.low.store(reserve.level(free) >= DiskLevel::Low, Ordering::Relaxed);
+    let is_exhausted = reserve.level(free) == DiskLevel::Exhausted;
+    node.disk.engine.postpone_writes(is_exhausted);
+    if !is_exhausted {
+        reserve.renew_allowance();
+    }
     let full = free < reserve.bytes();
     if full {
         blame_copies(node, reserve.bytes().saturating_sub(free));

@@ -36,9 +36,11 @@ pub async fn apply(node: Arc<Node>) {
                 Ok(()) => node.reconcile(&map).await,
                 Err(error) => Err(format!("failed to store the cluster map: {error}")),
             };
-            failed = result.is_err();
+            let had_failed = std::mem::replace(&mut failed, result.is_err());
             match result {
                 Ok(()) => node.membership.ready.store(true, Ordering::Relaxed),
+                // The log may be on the same disk.
+                Err(_) if had_failed && node.disk.full.load(Ordering::Relaxed) => {}
                 Err(error) => tracing::error!(%error, "failed to apply the cluster map; retrying"),
             }
         }

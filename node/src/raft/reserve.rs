@@ -4,6 +4,9 @@
 //! above the floor, and the catalog at the floor. A leader goes by its own disk and by those of its best quorum, which
 //! the meta leader tells it.
 //!
+//! Backups and restarts go on even without a free byte. Their few entries fit into the log's preallocated files, and
+//! their effects wait in the write buffer.
+//!
 //! sled frees space only by copying a whole shard, so there the reserve grows with the largest one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,6 +26,8 @@ use crate::base::config::LimitsConfig;
 const LOW_BYTES_MAX: u64 = 128 << 20;
 /// How long the meta leader's word on other disks counts. Without that leader, nobody would take it back.
 const TOLD_FOR: Duration = Duration::from_secs(10);
+/// The bytes of entries that a follower accepts below the floor. The log's spare segment has room for them, and for votes.
+const ALLOWANCE_BYTES: u64 = 8 << 20;
 /// The reserve grows to at most one part in this many of the volume.
 const VOLUME_PARTS: u64 = 10;
 
@@ -41,6 +46,8 @@ pub(crate) struct Reserve {
     limit: u64,
     /// The free bytes that deleting from the largest shard needs.
     needed: AtomicU64,
+    /// What is left of [`ALLOWANCE_BYTES`].
+    allowance: AtomicU64,
     /// Whether the last rewrite on a full disk did not fit.
     pub(crate) lacks_room: AtomicBool,
     /// The free bytes at the last check.
@@ -59,6 +66,7 @@ impl Reserve {
         Self {
             limit,
             needed: AtomicU64::new(0),
+            allowance: AtomicU64::new(ALLOWANCE_BYTES),
             lacks_room: AtomicBool::new(false),
             free: AtomicU64::new(0),
             low: AtomicBool::new(false),
@@ -99,7 +107,7 @@ impl Reserve {
             || !(self.removes_collections(free) || self.unswept.load().is_empty())
     }
 
-    /// The free bytes that no change may use.
+    /// The free bytes that only backups and restarts may use.
     pub(crate) fn floor_bytes(&self) -> u64 {
         low_bytes(self.limit) / 2
     }
@@ -140,6 +148,18 @@ impl Reserve {
         told.1.get(&group).copied().filter(|_| told.0.elapsed() < TOLD_FOR).unwrap_or(DiskLevel::Free)
     }
 
+    /// Call it while the disk is above the floor.
+    pub(crate) fn renew_allowance(&self) {
+        self.allowance.store(ALLOWANCE_BYTES, Ordering::Relaxed);
+    }
+
+    /// Whether a follower below the floor accepts `bytes` of entries, which it does only if its group needs it.
+    pub(crate) fn allows(&self, group: GroupId, bytes: u64) -> bool {
+        let take = |left: u64| left.checked_sub(bytes);
+        self.of_quorum(group) == DiskLevel::Exhausted
+            && self.allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+    }
+
     /// Whether a follower on a full disk with `free` bytes accepts every entry of the group.
     ///
     /// A leader that needs full followers admits only what may use the reserve. One that does not need them admits any
@@ -172,6 +192,16 @@ mod tests {
         };
         assert_eq!([10, 1000, 9000].map(|shard| mib(256, shard)), [256, 2596, 10_000]);
         assert_eq!([100, 20_000].map(|limit| mib(limit, 9000)), [100, 20_000]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn below_the_floor_a_follower_accepts_a_limited_amount_if_it_is_needed() {
+        let (reserve, needs, spares) = (Reserve::new(256 << 20), GroupId(1), GroupId(2));
+        reserve.hear([(needs, DiskLevel::Exhausted), (spares, DiskLevel::Low)].into());
+        assert!(!reserve.allows(spares, 1));
+        assert_eq!([5, 5, 3, 1].map(|mib: u64| reserve.allows(needs, mib << 20)), [true, false, true, false]);
+        reserve.renew_allowance();
+        assert!(reserve.allows(needs, 1));
     }
 
     #[tokio::test(start_paused = true)]

@@ -95,6 +95,14 @@ impl BackupService {
         if call.is_some() && map.standby().is_some() {
             check_caller(map.wire(), format)?;
         }
+        // Backups go on however full the disks are. Restores do not.
+        if let Some(Call::Catalog(_) | Call::CreateIndex(_) | Call::SetChanges(_) | Call::Definitions(_)) =
+            call
+            && let Some(reason) = self.node.disk.catalog_lacks_space()
+            && !is_part_of_backup(call.as_ref())
+        {
+            return Err(Fault::new(FaultCode::DiskFull, reason));
+        }
         let _permit = match call {
             Some(Call::Page(_) | Call::Changes(_) | Call::Read(_)) => self.reads.acquire().await.ok(),
             _ => None,
@@ -237,9 +245,6 @@ impl BackupService {
     }
 
     async fn propose(&self, change: Change, deadline: Instant) -> Result<wire::BackupReply, Fault> {
-        if let Some(reason) = self.node.disk.catalog_lacks_space() {
-            return Err(Fault::new(FaultCode::DiskFull, reason));
-        }
         let reply =
             meta_leader::propose(&self.node, wire::CatalogCommand { change: Some(change) }, deadline).await;
         let reply = reply.map_err(|error| Fault::new(FaultCode::OutcomeUnknown, error.to_string()))?;

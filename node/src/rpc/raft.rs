@@ -149,6 +149,13 @@ async fn answer_reordered(
     reply
 }
 
+/// About what the entries of `frame` take in the log.
+fn log_bytes(frame: &wire::RaftFrame) -> u64 {
+    const HEADERS_BYTES: u64 = 128;
+    let Some(Body::Append(request)) = &frame.body else { return 0 };
+    request.entries.iter().map(|entry| entry.payload.len() as u64 + HEADERS_BYTES).sum()
+}
+
 async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
     let (call, group, from, to) = (frame.call, frame.group, frame.from, frame.to);
     if let Some(Body::Confirm(request)) = &frame.body {
@@ -164,7 +171,10 @@ async fn answer(node: &Node, frame: wire::RaftFrame) -> wire::RaftFrame {
         Some(replica) if replica.group.get() == group => {
             // Entries can use up the reserve between two periodic checks.
             let free = || borough_node_storage::disk::free_bytes(node.disk.dir.path()).unwrap_or(0);
-            if node.disk.full.load(Ordering::Relaxed) && !node.disk.reserve.follows(replica.group, free) {
+            if node.disk.full.load(Ordering::Relaxed)
+                && !node.disk.reserve.follows(replica.group, free)
+                && !node.disk.reserve.allows(replica.group, log_bytes(&frame))
+            {
                 let limit = node.config.limits.disk_free_bytes_min;
                 replica
                     .handle_on_full_disk(frame, || crate::raft::has_reserve(node.disk.dir.path(), limit))

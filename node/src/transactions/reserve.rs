@@ -10,6 +10,10 @@ pub(super) fn allowed_until(command: &wire::Command) -> DiskLevel {
     if last.is_some_and(|step| matches!(step.kind, Some(wire::step::Kind::CloseDeleted(_)))) {
         return DiskLevel::Exhausted;
     }
+    // A backup's hold. Data must get out of a full cluster.
+    if command.change_task.as_ref().is_some_and(|task| task.hold.is_some()) {
+        return DiskLevel::Exhausted;
+    }
     if let Some(task) = &command.index_task {
         return match task.task {
             // A reference's revision is accepted even on a full disk, because closing a deleted collection or index

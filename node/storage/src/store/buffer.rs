@@ -23,6 +23,7 @@ mod layers;
 mod merged;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
 use borough_proto::ReplicaId;
@@ -41,12 +42,23 @@ pub struct BufferedEngine {
     inner: Arc<dyn Engine>,
     budget: Arc<BufferBudget>,
     slots: Slots<BufferedSpace>,
+    postpones: Arc<AtomicBool>,
 }
 
 impl BufferedEngine {
     /// Wraps `inner` with buffers that hold about `bytes_max` of keys and values across all spaces.
     pub fn new(inner: Arc<dyn Engine>, bytes_max: u64) -> Self {
-        Self { inner, budget: Arc::new(BufferBudget::new(bytes_max)), slots: Slots::default() }
+        Self {
+            inner,
+            budget: Arc::new(BufferBudget::new(bytes_max)),
+            slots: Slots::default(),
+            postpones: Arc::default(),
+        }
+    }
+
+    /// While this is on, only the node's limit or a flush writes new batches. On a full disk, a write may fail the space.
+    pub fn postpone_writes(&self, is_on: bool) {
+        self.postpones.store(is_on, Relaxed);
     }
 
     /// What all buffers hold, in bytes.
@@ -68,6 +80,7 @@ impl Engine for BufferedEngine {
             inner,
             engine: Arc::downgrade(&self.inner),
             budget: Arc::clone(&self.budget),
+            postpones: Arc::clone(&self.postpones),
             layers: RwLock::new(Layers::new(self.inner.takes_long_batches())),
             writing: Mutex::new(()),
         });
@@ -157,6 +170,7 @@ struct BufferedSpace {
     inner: Arc<dyn Space>,
     engine: Weak<dyn Engine>,
     budget: Arc<BufferBudget>,
+    postpones: Arc<AtomicBool>,
     layers: RwLock<Layers>,
     /// Held while a layer is written, so that layers reach the engine in order. Lock it before `layers`.
     writing: Mutex<()>,
@@ -272,15 +286,20 @@ impl Space for BufferedSpace {
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         let bytes = weight(&batch);
+        let is_postponed = self.postpones.load(Relaxed) && !self.budget.is_full(bytes);
         // Make room first, so that a batch that fails here has had no effect.
-        if !self.make_room(bytes)? {
+        if !is_postponed && !self.make_room(bytes)? {
             return self.write_unbuffered(batch);
         }
         let space_bytes_max = self.budget.space_bytes_max();
         let mut layers = self.layers.write();
         layers.check_writable().map_err(|detail| self.error("apply", detail))?;
         let before = layers.bytes();
-        layers.add(batch, bytes, space_bytes_max);
+        if is_postponed {
+            layers.merge(batch);
+        } else {
+            layers.add(batch, bytes, space_bytes_max);
+        }
         self.budget.changed(before, layers.bytes());
         Ok(())
     }

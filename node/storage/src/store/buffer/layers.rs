@@ -182,12 +182,17 @@ impl Layers {
         if self.active.is_full(bytes, space_bytes_max, self.large_batches) {
             self.seal();
         }
-        let before = self.active.bytes;
-        self.active.add(batch);
-        self.bytes = self.bytes - before + self.active.bytes;
+        self.merge(batch);
         if self.active.is_full(0, space_bytes_max, self.large_batches) {
             self.seal();
         }
+    }
+
+    /// Merges `batch` into the active layer, however large that is.
+    pub(super) fn merge(&mut self, batch: Batch) {
+        let before = self.active.bytes;
+        self.active.add(batch);
+        self.bytes = self.bytes - before + self.active.bytes;
     }
 
     /// Seals the active layer unless it is empty. Returns the number of the newest sealed layer.

@@ -225,3 +225,22 @@ fn readers_never_go_back_while_layers_are_drained() {
     readers_beside_drains(Kind::BufferedDisk(EngineKind::Sled), 10);
     readers_beside_drains(Kind::BufferedDisk(EngineKind::Fjall), 10);
 }
+
+#[test]
+fn postponed_writes_reach_the_engine_only_at_the_nodes_limit() {
+    use std::sync::Arc;
+
+    use crate::store::{BufferedEngine, Engine as _, MemoryEngine};
+
+    let (inner, id) = (Arc::new(MemoryEngine::default()), super::id(1, 0));
+    let engine = BufferedEngine::new(Arc::clone(&inner) as _, 8 << 20);
+    engine.postpone_writes(true);
+    let (space, below) = (engine.open_space(id).unwrap(), inner.open_space(id).unwrap());
+    for number in 0..10 {
+        space.apply(batch([put(number.to_string(), noise(number, 1 << 20))])).unwrap();
+        space.drain().unwrap();
+        assert!(engine.held_bytes() <= 8 << 20);
+        assert_eq!(below.get(b"0").unwrap().is_some(), number >= 7, "{number}");
+        assert!(space.get(b"0").unwrap().is_some());
+    }
+}
