@@ -252,3 +252,67 @@ async fn deleting_and_growing_work_on_fjall() -> Result<()> {
     drill.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(Word::FreeBytes, ROOMY))?;
     drill.is_writable().await
 }
+
+/// Another program has taken every free byte of every disk.
+async fn backups_and_restarts_work_without_a_free_byte(engine: &str) -> Result<()> {
+    let env = [("BOROUGH_ENGINE", engine), ("BOROUGH_LIMITS__CUT_HOLD_MAX", "2s")];
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
+    let preload = Some(Preload { library: preload::library()?.to_owned(), journal: false });
+    let cluster = Cluster::start(Options { shards: 2, env, preload, ..Options::default() }).await?;
+    let ids: Vec<String> = cluster.ids_by_shard("id", 1).await?.into_values().flatten().collect();
+    let mut drill = Drill { http: cluster.http(), cluster, ids: ids.clone() };
+    let (http, backup) = (&drill.http.clone(), &drill.cluster.dir().join("backup").display().to_string());
+    http.create_collection("kept", &json!({})).await?;
+    let set = |drill: &Drill, word, value| {
+        drill.cluster.nodes.iter().try_for_each(|node| node.shim()?.set(word, value))
+    };
+    for text in ["in the full backup", "in the increment"] {
+        set(&drill, Word::DiskFull, 0)?;
+        set(&drill, Word::FreeBytes, ROOMY)?;
+        for id in &ids {
+            drill.put(&format!("/v1/kept/{id}"), text).await?;
+        }
+        drill.catch_up().await?;
+        drill.fill(EXHAUSTED, "its reserve is used up").await?;
+        set(&drill, Word::DiskFull, 1)?;
+        good(http, &["backup", "run", "--to", backup]).await?;
+    }
+
+    for node in &mut drill.cluster.nodes {
+        node.kill()?;
+        node.spawn()?;
+        check_eq!(node.wait_end(HEAL_LIMIT).await?.code(), Some(1), "a supervisor tries again");
+    }
+    // They are still below the floor, and have to register again.
+    set(&drill, Word::DiskFull, 0)?;
+    for node in &mut drill.cluster.nodes {
+        node.launch().await?;
+    }
+    for node in &drill.cluster.nodes {
+        node.wait_ready().await?;
+    }
+    set(&drill, Word::FreeBytes, ROOMY)?;
+    drill.is_writable().await?;
+    for (cut, copy, text) in [("1", "first", "in the full backup"), ("2", "second", "in the increment")] {
+        good(http, &["restore", "--from", backup, "--cut", cut, "--collection", "kept", "--as", copy])
+            .await?;
+        for id in &ids {
+            let found = http.get(&format!("/v1/{copy}/{id}")).expect(200).await?.json()?;
+            check_eq!(found.get("text"), Some(&json!(text)));
+        }
+    }
+    for node in &drill.cluster.nodes {
+        check_eq!(node.metric("borough_damage_found_total").await?, Some(0.0));
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_and_restarts_work_on_sled() -> Result<()> {
+    backups_and_restarts_work_without_a_free_byte("sled").await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn backups_and_restarts_work_on_fjall() -> Result<()> {
+    backups_and_restarts_work_without_a_free_byte("fjall").await
+}
