@@ -9,6 +9,7 @@ mod s3;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -134,6 +135,11 @@ impl Storage {
     #[cfg(not(feature = "s3"))]
     fn bucket(_: &str, _: &StorageOptions) -> Result<Self> {
         bail!(borough_proto::health::build_info::missing_feature("S3 support", "s3"))
+    }
+
+    /// How long a frequent writer of one file should leave it alone. In a bucket, a rewrite within a second waits.
+    pub(crate) fn rewrite_interval(&self) -> Duration {
+        Duration::from_secs(if self.directory.is_some() { 0 } else { 5 })
     }
 
     /// The same for every spelling of one location.

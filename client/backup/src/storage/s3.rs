@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, anyhow, ensure};
 use borough_net::http_client;
 use http::{Method, StatusCode};
-use http_body_util::{BodyExt as _, Limited};
+use http_body_util::BodyExt as _;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -16,18 +16,27 @@ use object_store::client::{
 use object_store::prefix::PrefixStore;
 use object_store::{ClientOptions, ObjectStore, RetryConfig};
 use reqwest::{Body, Client, NoProxy, Proxy};
+use tokio::time::timeout;
 use url::Url;
 
 use super::StorageOptions;
 use crate::format::FILE_BYTES_MAX;
 
 mod refused;
+mod retry;
 #[cfg(test)]
 mod tests;
 
 pub use refused::Refused;
+use retry::Retries;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A request has stalled if the server sends nothing for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(20);
+/// A server is also silent during an upload, whose progress the buffers on the way hide. So it gets a second more for
+/// each so many bytes.
+const UPLOAD_RATE_MIN: usize = 8 << 10;
+/// For one attempt. The next has the same signature, which lasts 15 minutes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// Marks the request for a token of the cloud's metadata service.
 const METADATA_TOKEN_TTL: &str = "x-aws-ec2-metadata-token-ttl-seconds";
@@ -55,7 +64,7 @@ fn open_with(path: &str, options: &StorageOptions, variables: &Variables) -> Res
     for (key, value) in settings {
         builder = builder.with_config(key, value);
     }
-    let retry = RetryConfig { max_retries: 5, ..RetryConfig::default() };
+    let retry = RetryConfig { max_retries: 0, ..RetryConfig::default() };
     let store = builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(http).build()?;
     Ok(Arc::new(PrefixStore::new(store, prefix)))
 }
@@ -140,6 +149,7 @@ struct Http {
     /// For plain requests that are not for the endpoint. They fetch credentials, which no proxy may see.
     direct: Client,
     endpoint: Option<Url>,
+    retries: Arc<Retries>,
 }
 
 impl Http {
@@ -156,7 +166,7 @@ impl Http {
             Some(proxy) => builder().proxy(proxy).build()?,
             None => direct.clone(),
         };
-        Ok(Self { client, direct, endpoint })
+        Ok(Self { client, direct, endpoint, retries: Arc::default() })
     }
 
     async fn execute(&self, request: HttpRequest) -> reqwest::Result<http::Response<Body>> {
@@ -172,12 +182,19 @@ impl Http {
     async fn send(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let deletes = request.method() == Method::DELETE;
         let asks_for_token = request.headers().contains_key(METADATA_TOKEN_TTL);
-        let response = self.execute(request).await;
-        let (head, body) =
-            response.map_err(|error| HttpError::new(HttpErrorKind::Request, error))?.into_parts();
-        let body = Limited::new(body, FILE_BYTES_MAX as usize).collect().await;
-        let body = body.map_err(|error| HttpError::new_boxed(HttpErrorKind::Interrupted, error))?;
-        let mut body = body.to_bytes();
+        let upload = Duration::from_secs((request.body().content_length() / UPLOAD_RATE_MIN) as u64);
+        let response = within(SILENCE_MAX + upload, self.execute(request)).await?;
+        let (head, mut frames) =
+            response.map_err(|error| HttpError::new(HttpErrorKind::Connect, error))?.into_parts();
+        let mut body = Vec::new();
+        while let Some(frame) = within(SILENCE_MAX, frames.frame()).await? {
+            let frame = frame.map_err(|error| HttpError::new(HttpErrorKind::Interrupted, error))?;
+            body.extend_from_slice(&frame.into_data().unwrap_or_default());
+            if body.len() as u64 > FILE_BYTES_MAX {
+                let cause = "the response is larger than any backup file";
+                return Err(HttpError::new_boxed(HttpErrorKind::Unknown, cause.into()));
+            }
+        }
         if !head.status.is_success() {
             let refused = Refused::new(&head, &body);
             body = match head.status {
@@ -192,6 +209,12 @@ impl Http {
     }
 }
 
+async fn within<T>(limit: Duration, work: impl Future<Output = T>) -> Result<T, HttpError> {
+    timeout(limit, work).await.map_err(|_| {
+        HttpError::new_boxed(HttpErrorKind::Timeout, format!("timed out after {limit:?}").into())
+    })
+}
+
 impl HttpConnector for Http {
     fn connect(&self, _: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(self.clone()))
@@ -201,7 +224,9 @@ impl HttpConnector for Http {
 #[async_trait::async_trait]
 impl HttpService for Http {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.send(request)).await;
-        response.map_err(|error| HttpError::new(HttpErrorKind::Timeout, error))?
+        let send = |request: HttpRequest| async move {
+            within(REQUEST_TIMEOUT, Box::pin(self.send(request))).await?
+        };
+        self.retries.run(request, send).await
     }
 }

@@ -140,13 +140,16 @@ impl Worker<'_> {
         };
         let files = stream::try_unfold(progress.next.take(), read).boxed();
         let mut files = self.pipeline.store(&stem, progress.files.len(), files);
+        let mut saved_at = Instant::now();
         while let Some(stored) = files.try_next().await? {
             progress.files.extend(stored.file);
             progress.next = stored.next;
             // A cursor holds an id, and a worker could not read an encrypted one. So the range would start again.
-            if head.keys.is_empty() || progress.next.is_none() {
+            let is_due = head.keys.is_empty() && saved_at.elapsed() >= self.storage.rewrite_interval();
+            if is_due || progress.next.is_none() {
                 progress.mac = progress.expected_mac(keys, &progress_file, head);
                 self.storage.write_json(&progress_file, &progress).await?;
+                saved_at = Instant::now();
             }
         }
         (self.observer)(Event::Step);

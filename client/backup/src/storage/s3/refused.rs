@@ -40,10 +40,13 @@ impl Refused {
         self.code == "NoSuchBucket"
     }
 
-    /// The kind makes `object_store` retry the same statuses as it does by itself.
+    /// The kind says whether to retry. Amazon answers a stalled upload with 400 and the code `RequestTimeout`.
     pub fn into_error(self) -> HttpError {
-        let is_transient = self.status.is_server_error()
-            || matches!(self.status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+        let is_transient = match self.status.as_u16() {
+            501 | 507 => false,
+            408 | 429 | 500..=599 => true,
+            _ => self.code == "RequestTimeout",
+        };
         HttpError::new(if is_transient { HttpErrorKind::Request } else { HttpErrorKind::Unknown }, self)
     }
 
@@ -54,6 +57,11 @@ impl Refused {
                 "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN"
             }
             (_, "RequestTimeTooSkewed") => "correct this machine's clock",
+            (_, "InvalidObjectState") => {
+                "the object is archived; restore the backup's objects from their storage class, such as Glacier, and keep \
+                 lifecycle rules from archiving them"
+            }
+            (_, "SlowDown") | (StatusCode::TOO_MANY_REQUESTS, _) => "the server is busy; try again later",
             (StatusCode::INSUFFICIENT_STORAGE, _) => FULL,
             // Each server has its own codes for this, such as `XMinioStorageFull`.
             (_, code) if code.contains("Quota") || code.contains("Full") => FULL,

@@ -2,8 +2,8 @@
 
 use object_store::ObjectStoreExt as _;
 use object_store::client::HttpRequestBody;
-use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::TcpListener;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
 use crate::storage::Storage;
@@ -83,9 +83,14 @@ async fn answer(listener: &TcpListener, status: &str) -> String {
     answer_with(listener, status, "").await
 }
 
-async fn answer_with(listener: &TcpListener, status: &str, body: &str) -> String {
+async fn accept(listener: &TcpListener) -> (BufReader<TcpStream>, String) {
     let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
     while stream.read_line(&mut head).await.unwrap() > 2 {}
+    (stream, head)
+}
+
+async fn answer_with(listener: &TcpListener, status: &str, body: &str) -> String {
+    let (mut stream, head) = accept(listener).await;
     let response =
         format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}", body.len());
     stream.write_all(response.as_bytes()).await.unwrap();
@@ -169,7 +174,9 @@ async fn the_remedy_follows_from_the_status_and_code_and_not_from_the_message() 
         ("400 Bad Request", "InvalidRequest", "AWS_CHECKSUM_ALGORITHM"),
         ("400 Bad Request", "MissingContentMD5", "AWS_CHECKSUM_ALGORITHM"),
         ("403 Forbidden", "AccessDenied", "allow these credentials"),
+        ("403 Forbidden", "InvalidObjectState", "is archived"),
         ("403 Forbidden", "QuotaExceeded", "raise the quota"),
+        ("507 Insufficient Storage", "XMinioStorageFull", "raise the quota"),
         ("404 Not Found", "NoSuchBucket", "create the bucket"),
     ] {
         let body = error_document(code);
@@ -196,4 +203,44 @@ async fn a_busy_server_is_asked_again_and_a_missing_file_is_told_from_a_failure(
     let body = error_document("NoSuchBucket");
     let (deleted, _) = tokio::join!(storage.delete("x"), answer_with(&server, "404 Not Found", &body));
     deleted.unwrap();
+}
+
+/// Moves the clock forward. It runs otherwise, because a paused clock would skip ahead while a socket is busy.
+async fn skip(time: Duration) {
+    tokio::time::pause();
+    tokio::time::advance(time).await;
+    tokio::time::resume();
+}
+
+#[tokio::test]
+async fn a_request_that_stalls_before_or_in_its_response_is_repeated() {
+    let (server, storage) = bucket().await;
+    for sent in ["", "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\na"] {
+        let answers = async {
+            let (mut stalled, _) = accept(&server).await;
+            stalled.write_all(sent.as_bytes()).await.unwrap();
+            // The client hangs up, once it has read that much and the silence has lasted.
+            while timeout(Duration::from_millis(100), stalled.read_u8()).await.is_err() {
+                skip(SILENCE_MAX / 4).await;
+            }
+            answer(&server, "204 No Content").await
+        };
+        let both = async { tokio::join!(storage.delete("x"), answers) };
+        timeout(REQUEST_TIMEOUT, Box::pin(both)).await.unwrap().0.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_slow_upload_is_not_taken_for_a_stall() {
+    let (server, storage) = bucket().await;
+    let mut file = vec![0; 2 << 20];
+    let written = storage.write("x", file.clone());
+    let answers = async {
+        let (mut stream, _) = accept(&server).await;
+        stream.read_exact(&mut file).await.unwrap();
+        skip(SILENCE_MAX * 5).await;
+        assert!(timeout(Duration::from_millis(100), stream.read_u8()).await.is_err(), "the client hung up");
+        stream.write_all(b"HTTP/1.1 200 OK\r\netag: \"1\"\r\ncontent-length: 0\r\n\r\n").await.unwrap();
+    };
+    tokio::join!(written, answers).0.unwrap();
 }
