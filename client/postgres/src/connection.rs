@@ -36,6 +36,10 @@ const SETTINGS: &[(&str, &str)] = &[
     ("row_security", "off"),
 ];
 
+/// PostgreSQL 17 and later would end the session during a long copy, or while a slot waits for other transactions.
+const NO_TRANSACTION_TIMEOUT: &str = "SELECT pg_catalog.set_config('transaction_timeout', '0', true)
+    WHERE pg_catalog.current_setting('transaction_timeout', true) IS NOT NULL;";
+
 /// The statements that make these settings for the current transaction.
 pub(crate) fn set_local(settings: &[(&str, &str)]) -> String {
     settings.iter().map(|(name, value)| format!("SET LOCAL {name} = {};", quote_literal(value))).collect()
@@ -43,7 +47,10 @@ pub(crate) fn set_local(settings: &[(&str, &str)]) -> String {
 
 /// The statements that come first in every transaction.
 pub(crate) fn prelude() -> String {
-    format!("SET LOCAL transaction_isolation = 'read committed'; {}", set_local(SETTINGS))
+    format!(
+        "SET LOCAL transaction_isolation = 'read committed'; {} {NO_TRANSACTION_TIMEOUT}",
+        set_local(SETTINGS)
+    )
 }
 
 /// Starts a transaction after [`Database::log_in`], and runs `statements` in the same round trip.
