@@ -56,7 +56,7 @@ impl Issuers {
         Ok(Self { issuers: issuers.collect::<Result<_, String>>()?, verified: Cache::new(CACHED_MAX) })
     }
 
-    /// Refreshes the keys that are due. Returns whether any have changed.
+    /// Refreshes the keys that are due. Returns whether any have changed, or the errors of all issuers that failed.
     pub async fn refresh(&self) -> Result<bool, String> {
         let mut refreshes = Vec::new();
         for (config, source) in &self.issuers {
@@ -67,10 +67,9 @@ impl Issuers {
                 result.map_err(|why| format!("issuer {}: {why}", config.issuer))
             });
         }
-        futures::future::join_all(refreshes)
-            .await
-            .into_iter()
-            .try_fold(false, |any, changed| Ok(any | changed?))
+        let results = futures::future::join_all(refreshes).await;
+        let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err().cloned()).collect();
+        if errors.is_empty() { Ok(results.contains(&Ok(true))) } else { Err(errors.join("; ")) }
     }
 
     /// The result of an earlier [`Self::verify`], unless the keys have changed since.
@@ -243,5 +242,26 @@ fn has(claims: &Value, name: &str, wanted: &Value) -> bool {
             scopes.split(' ').any(|scope| wanted == scope)
         }
         found => found == Some(wanted),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_refresh_names_every_broken_issuer() {
+        let secret_file = std::env::temp_dir().join(format!("borough-secret-{}", uuid::Uuid::new_v4()));
+        std::fs::write(&secret_file, [b'a'; 32]).unwrap();
+        let configs = ["a", "b"].map(|issuer| JwtConfig {
+            issuer: issuer.to_owned(),
+            secret_file: secret_file.clone(),
+            ..JwtConfig::default()
+        });
+        let issuers = Issuers::new(&configs, None).unwrap();
+        assert_eq!(issuers.refresh().await, Ok(false));
+        std::fs::remove_file(&secret_file).unwrap();
+        let error = issuers.refresh().await.unwrap_err();
+        assert!(error.contains("issuer a: ") && error.contains("issuer b: "), "{error}");
     }
 }
