@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use borough_client::{Change, Client, Job, Json};
+use borough_net::backoff::Backoff;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -59,6 +60,11 @@ enum Reply {
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 struct Outage(String);
+
+/// A failure that is an [`Outage`], unless the fate of other events shows that this one causes it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Unavailable(String);
 
 enum Destination {
     Webhook(Box<webhook::Webhook>),
@@ -148,24 +154,30 @@ impl Sink {
     async fn handle(&self, job: Job, stop: &CancellationToken) -> Result<(), String> {
         let change: Change<Json> = serde_json::from_str(job.event.get())
             .map_err(|error| format!("cannot decode the event: {error}"))?;
+        let sent = Instant::now();
         if let Err(error) = self.deliver(&job, &change, stop).await {
-            let is_outage = error.is::<Outage>();
+            let is_outage = if error.is::<Unavailable>() {
+                !self.failures.lock().blames(&job.id, &change.event_id, sent, Instant::now())
+            } else {
+                error.is::<Outage>()
+            };
             let (pause, delay) = self.failures.lock().add(&job.id, is_outage, Instant::now());
             if !is_outage {
                 stop.run_until_cancelled(sleep(pause)).await;
                 return Err(format!("{error:#}; the event is kept"));
             }
-            // A delay frees the slot for other ids. But a delayed job would leave the queue, and its id's other items overtake it.
-            let (pause, delay) = if change.sort.is_none() {
-                (pause, delay)
-            } else {
-                (pause.max(delay).min(PAUSE_MAX), Duration::ZERO)
-            };
             stop.run_until_cancelled(sleep(pause)).await;
-            job.mark_unstarted_for(delay);
-            return Err(format!("{error:#}; the event is not at fault, and is kept"));
+            // Without jitter, an event that crashes the receiver could come just before the others every time.
+            let spread = |delay| Backoff { first: delay, max: delay }.pause(0);
+            // A delay frees the slot for other ids. But a delayed job would leave the queue, and its id's other items overtake it.
+            match change.sort {
+                None => job.mark_unstarted_for(spread(delay)),
+                Some(_) if stop.is_cancelled() => job.mark_unstarted(),
+                Some(_) => job.mark_unstarted_in_order(spread(delay.min(PAUSE_MAX))),
+            }
+            return Err(format!("{error:#}; the event is kept, and has used up no attempt"));
         }
-        if let Some(failures) = self.failures.lock().succeed(&job.id, Instant::now()) {
+        if let Some(failures) = self.failures.lock().succeed(&job.id, sent, Instant::now()) {
             tracing::info!(subscription = self.subscription, failures, "deliveries succeed again");
         }
         Ok(())

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use borough_client::{Change, Json};
@@ -19,7 +19,7 @@ use ring::hmac;
 use tokio::time::{Instant, timeout_at};
 
 use crate::config::{self, Config};
-use crate::{Outage, Reply};
+use crate::{Outage, Reply, Unavailable};
 
 const SECRET_BYTES_MIN: usize = 24;
 const SECRET_PREFIX: &str = "whsec_";
@@ -92,9 +92,15 @@ impl Webhook {
             404 | 405 => "check that `url` is right and accepts POST",
             413 => "raise the receiver's limit on request size",
             429 => "lower `concurrency`, or raise the receiver's rate limit",
+            502..=504 => "check that the receiver is running, and look for the cause in its log",
             _ => "look for the cause in the receiver's log",
         };
-        bail!("{host} answered {status}; {remedy}")
+        let cause = format!("{host} answered {status}; {remedy}");
+        Err(if matches!(status.as_u16(), 429 | 502..=504) {
+            Unavailable(cause).into()
+        } else {
+            anyhow!(cause)
+        })
     }
 
     fn sign(&self, content: &str) -> String {

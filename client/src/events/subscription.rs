@@ -58,6 +58,8 @@ enum Redelivery {
     After(Duration),
     /// Without counting an attempt, after this delay.
     Unstarted(Duration),
+    /// Without counting an attempt, once it has kept its lease, but not its slot, for this long.
+    Held(Duration),
 }
 
 impl Job {
@@ -86,6 +88,11 @@ impl Job {
     /// Like [`Self::mark_unstarted`], and the next delivery waits for `delay`.
     pub fn mark_unstarted_for(&self, delay: Duration) {
         self.retry.get_or_init(|| Redelivery::Unstarted(delay));
+    }
+
+    /// Like [`Self::mark_unstarted_for`], but the job keeps its lease meanwhile, so that no job of its id overtakes it.
+    pub fn mark_unstarted_in_order(&self, delay: Duration) {
+        self.retry.get_or_init(|| Redelivery::Held(delay));
     }
 
     /// The document after the change. `None` after a delete or an expiry, or if the collection records no images.

@@ -106,7 +106,7 @@ impl Subscription {
                 Ok(jobs) => {
                     let until = Instant::now() + self.lease;
                     let lease =
-                        |job: &Job| (job.ack_id.clone(), Lease { until, _slot: slots.try_acquire().ok() });
+                        |job: &Job| (job.ack_id.clone(), Lease { until, slot: slots.try_acquire().ok() });
                     let leases = Mutex::new(jobs.iter().map(lease).collect());
                     return Ok(Some((Batch { subscription: self, leases }, jobs)));
                 }
@@ -124,7 +124,7 @@ impl Subscription {
 
 struct Lease<'a> {
     until: Instant,
-    _slot: Option<SemaphorePermit<'a>>,
+    slot: Option<SemaphorePermit<'a>>,
 }
 
 /// The jobs of one pull.
@@ -190,12 +190,19 @@ impl<'a> Batch<'a> {
     async fn give_back(&self, ack_ids: &[String], attempt: u32, retry: Option<Redelivery>) {
         let (first, max) = self.subscription.backoff;
         let backoff = first.saturating_mul(2_u32.saturating_pow(attempt.saturating_sub(1))).min(max);
+        if let Some(Redelivery::Held(delay)) = retry {
+            for ack_id in ack_ids {
+                drop(self.leases().get_mut(ack_id).and_then(|lease| lease.slot.take()));
+            }
+            Box::pin(sleep(delay)).await;
+        }
         let _slots: Vec<_> = ack_ids.iter().map(|ack_id| self.leases().remove(ack_id)).collect();
         let result = match retry {
             Some(Redelivery::After(delay)) => self.subscription.retry_after(ack_ids, delay).await,
             Some(Redelivery::Unstarted(delay)) => {
                 Box::pin(self.subscription.release_unstarted_for(ack_ids, delay)).await
             }
+            Some(Redelivery::Held(_)) => Box::pin(self.subscription.release_unstarted(ack_ids)).await,
             None => self.subscription.extend_lease(ack_ids, backoff).await,
         };
         if let Err(error) = result {

@@ -155,7 +155,6 @@ async fn outages_cost_no_attempt_and_410_stops_only_its_own_sink() -> Result<()>
     http.put("/admin/v1/subscriptions/old", &json!({"collection": "users"})).expect(201).await?;
     let (busy, gone) = (Receiver::start(cluster.dir()).await?, Receiver::start(cluster.dir()).await?);
     gone.log().status = 410;
-    busy.log().status = 429;
     let [out, old] = [("out", &busy.http), ("old", &gone.http)].map(|(name, url)| {
         format!("[[webhook]]\nsubscription = '{name}'\nurl = '{url}/MARKER'\nsecret-file = 'secret'\n")
     });
@@ -163,6 +162,9 @@ async fn outages_cost_no_attempt_and_410_stops_only_its_own_sink() -> Result<()>
     let closed = closed_port()?;
     let unreachable = out.replace(&busy.http, &format!("http://{}", closed.local_addr()?));
     outlast(&cluster, &unreachable, "no response from", 1).await?;
+    busy.log().status = 502;
+    outlast(&cluster, &out, "502 Bad Gateway", 1).await?;
+    busy.log().status = 429;
 
     // A stop during a pause costs no attempt either.
     let mut stopped = worker_with_lease(&cluster, "stopped", "10m", &out)?;
@@ -196,5 +198,33 @@ async fn outages_cost_no_attempt_and_410_stops_only_its_own_sink() -> Result<()>
     check_eq!(sinks.wait_end(HEAL_LIMIT).await?.code(), Some(1));
     let status = http.get("/admin/v1/subscriptions/old").expect(200).await?.json()?;
     check_eq!(status["backlog"]["events"], 3);
+    Ok(())
+}
+
+/// In a sorted collection, and with one slot, the event must also make way for the one that shows its guilt.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_event_that_crashes_the_receiver_behind_a_gateway_becomes_a_dead_letter() -> Result<()> {
+    let cluster = Cluster::start(Options { nodes: 1, replicas: 1, shards: 1, ..Options::steady() }).await?;
+    let (http, receiver) = (&cluster.http(), Receiver::start(cluster.dir()).await?);
+    for name in ["items", "letters"] {
+        http.put(&format!("/admin/v1/collections/{name}"), &json!({"sortKey": true})).expect(201).await?;
+    }
+    let options =
+        json!({"collection": "items", "deadLetters": "letters", "maxAttempts": 2, "retryDelay": "0s"});
+    http.put("/admin/v1/subscriptions/out", &options).expect(201).await?;
+    for id in ["bad", "good"] {
+        http.put(&format!("/v1/items/{id}/1"), &json!({"round": 0})).expect(201).await?;
+    }
+    receiver.log().status = 204;
+    receiver.log().crashing = Some("bad");
+    let config = format!(
+        "[[webhook]]\nsubscription = 'out'\nurl = '{}/MARKER'\nsecret-file = 'secret'\nconcurrency = 1\n",
+        receiver.http
+    );
+    let _sink = worker_with_lease(&cluster, "sink", "10m", &config)?;
+    drained(&cluster).await?;
+    check_eq!(receiver.log().accepted.clone(), [("good".to_owned(), 0)]);
+    let letters = http.get("/v1/letters").expect(200).await?.json()?;
+    check_eq!((&letters["items"][0]["id"], letters["items"].get(1)), (&json!("bad"), None));
     Ok(())
 }

@@ -24,6 +24,8 @@ pub const HANG: u16 = 0;
 pub struct Log {
     /// The response to the next requests.
     pub status: u16,
+    /// The id whose events get 502, whatever the status.
+    pub crashing: Option<&'static str>,
     pub hanging: usize,
     /// When requests got 429 or 503, which ask for a pause of a second.
     pub deferred: Vec<Instant>,
@@ -70,13 +72,16 @@ async fn receive(
 ) -> impl IntoResponse {
     let status = {
         let mut log = log.lock().unwrap_or_else(PoisonError::into_inner);
-        match (verify(&uri, &headers, &body), log.status) {
+        let event = verify(&uri, &headers, &body);
+        let crashes = event.as_ref().is_ok_and(|(id, _)| log.crashing == Some(id.as_str()));
+        let status = if crashes { 502 } else { log.status };
+        match (event, status) {
             (Err(fault), _) => log.faults.push(format!("{fault}: {headers:?}")),
             (Ok(event), 200..300) => log.accepted.push(event),
             (Ok(_), 429 | 503) => log.deferred.push(Instant::now()),
             (Ok(_), status) => log.hanging += usize::from(status == HANG),
         }
-        log.status
+        status
     };
     match StatusCode::from_u16(status) {
         Ok(status) => (status, [("location", "/elsewhere"), ("retry-after", "1")]),
