@@ -55,6 +55,20 @@ def test_a_commit_is_read_only_once_it_is_visible(migration: Migration, database
     migration.switch()
 
 
+def test_a_slot_waits_beyond_the_transaction_timeout(migration: Migration, database: Database) -> None:
+    if int(database.value("SHOW server_version_num")) < 170000:
+        pytest.skip("needs PostgreSQL 17")
+    migration.plan(ITEMS)
+    waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'transactionid' AND now() - xact_start > '4s'"
+    with database.connect() as other, database.connect() as observer:
+        database.sql(f"ALTER DATABASE {database.name} SET transaction_timeout = '2s'")
+        with other.transaction():
+            other.execute("SELECT txid_current()")
+            worker = migration.start()
+            wait_until(lambda: observer.execute(waiting.encode()).rowcount, worker.output)
+        worker.wait_for("following changes")
+
+
 def test_an_idle_database_retains_no_wal_of_others(migration: Migration, postgres: Postgres) -> None:
     migration.follow(ITEMS)
     position = write_other_wal(postgres)
