@@ -190,11 +190,26 @@ fn a_batch_larger_than_a_memtable_does_not_join_one() {
     let (engine, value) = (FjallEngine::open(dir.path(), 0, SMALL).unwrap(), noise(0, 1 << 20));
     let (space, tree) = (engine.open_space(id(1, 0)).unwrap(), tree(&engine, 1));
     // This keeps the pool's threads from flushing.
-    let _flushing = tree.flushing.lock();
-    for numbers in [0..5_u64, 5..20] {
-        space.apply(batch(numbers.map(|number| put(key(number), &value)))).unwrap();
-    }
-    assert_eq!(engine.workers.pool.held_bytes.load(Ordering::Relaxed) >> 20, 15);
+    let flushing = tree.flushing.lock();
+    space.apply(batch((0..5).map(|number| put(key(number), "old")))).unwrap();
+    let large = (2..20).rev().map(|number| put(key(number), &value));
+    space.apply(batch(large.chain([removal(key(1)), put(key(3), "last")]))).unwrap();
+    assert_eq!(engine.workers.pool.held_bytes.load(Ordering::Relaxed), 0);
+    space.apply(batch([put(key(4), "later")])).unwrap();
+    let check = |space: &dyn Space| {
+        let found =
+            [0, 1, 2, 3, 4].map(|number| space.get(key(number).as_bytes()).unwrap().map(|it| it.len()));
+        assert_eq!(found, [Some(3), None, Some(1 << 20), Some(4), Some(5)]);
+        assert_eq!(content(space).unwrap().len(), 19);
+    };
+    check(&*space);
+    drop(flushing);
+    drop((tree, space, engine));
+    let engine = open(dir.path());
+    let space = engine.open_space(id(1, 0)).unwrap();
+    check(&*space);
+    self::tree(&engine, 1).rewrite().unwrap();
+    check(&*space);
 }
 
 #[test]

@@ -237,9 +237,9 @@ impl Tree {
     /// [`Space::apply`], without restoring lost files.
     pub fn insert(&self, batch: &Batch) -> Result<(), StoreError> {
         let sizes = batch.changes.iter().map(|(key, value)| key.len() + value.as_ref().map_or(0, Bytes::len));
-        if sizes.sum::<usize>() as u64 >= self.pool.memtable_sizes().memtable_bytes {
-            // A batch cannot be divided, so it may exceed the limit on memtables. Alone it does so least.
-            self.write_memtable()?;
+        let batch_bytes = sizes.sum::<usize>() as u64;
+        if batch_bytes >= self.pool.memtable_sizes().memtable_bytes {
+            return self.insert_as_table(batch, batch_bytes);
         }
         self.pool.wait_for_memory();
         let writing = self.writing.lock();
@@ -272,11 +272,16 @@ impl Tree {
         });
         self.pool.held_bytes.fetch_sub(bytes, Relaxed);
         if written?.is_some() {
-            self.pool.note_flush();
-            self.measure_debt();
-            self.request_compaction();
+            self.note_table();
         }
         Ok(())
+    }
+
+    /// Call it after writes have added a table.
+    fn note_table(&self) {
+        self.pool.note_flush();
+        self.measure_debt();
+        self.request_compaction();
     }
 }
 
