@@ -303,7 +303,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             own.inherited += bytes;
             // Another part's records may have left from higher positions.
             own.cleared = own.cleared.min(record.mark().position.saturating_sub(1));
-            self.overlay.put(reserved_key(record.collection, key), Bytes::copy_from_slice(value));
+            self.overlay.put(reserved_key(record.collection, key), value.clone());
         }
         fits
     }
@@ -326,7 +326,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if fits {
             own.bytes += bytes;
             own.newest = self.header.has(Feature::SeparateExpiry).then_some(record.mark());
-            self.overlay.put(reserved_key(record.collection, key), Bytes::copy_from_slice(value));
+            self.overlay.put(reserved_key(record.collection, key), value.clone());
         } else {
             own.dropped = record.mark();
         }

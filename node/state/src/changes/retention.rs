@@ -16,13 +16,16 @@ use super::reserve::{Mark, Reserves};
 use super::{Rules, decode, position_of, record_range};
 use crate::apply::overlay::Overlay;
 use crate::apply::{Apply, begin_trial, bytes_u64};
-use crate::{Header, SLOT_MAX, View, keys};
+use crate::{Header, SLOT_MAX, View, damaged, keys};
 
 // All replicas must agree on these two limits: they are part of the log's meaning.
 /// Writes trim whenever they have added this much, or a sixteenth of the limit if that is less.
 const STEP_BYTES_MAX: u64 = 64 << 10;
 /// The most bytes that one trim entry removes.
 const TRIM_BYTES_MAX: u64 = 512 << 10;
+
+/// How much of the records that it removes an entry keeps in memory. A large write can remove twice what it adds.
+const DUE_BYTES_MAX: u64 = 1 << 20;
 
 /// The fields of a `ChangeRecord` that trimming needs.
 #[derive(Message)]
@@ -49,7 +52,8 @@ impl Outline {
 /// A record that has to leave the log.
 struct Due {
     key: Bytes,
-    value: Bytes,
+    /// `None` beyond [`DUE_BYTES_MAX`]. It is then read again.
+    value: Option<Bytes>,
     record: Outline,
     why: Why,
 }
@@ -205,7 +209,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let (mut reserves, shares_limit) = (self.shard.rules.reserves.clone(), self.shares_limit());
         let mut history = self.shard.rules.history.clone();
         let due = self.due_records(limits, before_ms, budget)?;
-        for Due { key, value, record, why } in &due {
+        for one @ Due { key, record, why, .. } in &due {
+            let value = &self.value_of(one)?;
             let bytes = bytes_u64(key.len() + value.len());
             if record.images.is_some() {
                 self.count_change(record.collection, -bytes.cast_signed());
@@ -248,11 +253,20 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         self.store_reserves(reserves);
         self.store_history(history.filter(|history| history.is_needed(self.header.changes_trimmed)));
-        for Due { key, value, .. } in due {
-            self.overlay.remove(key);
-            self.keep_unacknowledged(&value)?;
+        for one in due {
+            let value = (!self.shard.queues.is_empty()).then(|| self.value_of(&one)).transpose()?;
+            self.overlay.remove(one.key);
+            if let Some(value) = value {
+                self.keep_unacknowledged(&value)?;
+            }
         }
         Ok(())
+    }
+
+    fn value_of(&self, due: &Due) -> Result<Bytes, StoreError> {
+        let stored =
+            || self.overlay.get(&due.key)?.ok_or_else(|| damaged("change feed record", &"not found"));
+        due.value.clone().map_or_else(stored, Ok)
     }
 
     fn store_reserves(&mut self, reserves: Option<Reserves>) {
@@ -309,6 +323,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 break;
             }
             left = left.saturating_sub(bytes_u64(key.len() + value.len()));
+            let value = (self.header.changes_bytes - left <= DUE_BYTES_MAX).then_some(value);
             due.push(Due { key, value, record, why });
         }
         Ok(due)

@@ -454,3 +454,14 @@ fn writes_that_trim_keep_the_notes_small() {
     let rules = Rules::load(&shard.view, &shard.header()).unwrap();
     assert!(rules.encoded_len() < 400, "{rules:?}");
 }
+
+#[test]
+fn an_entry_trims_more_records_than_it_keeps_in_memory() {
+    let (mut shard, large) = (Shard::default(), format!(r#"{{"x":"{}"}}"#, "x".repeat(600_000)));
+    shard.apply(settings(1, &[1], Images::Both));
+    shard.apply(limits(1 << 20, 1 << 20));
+    shard.apply(command(1, (0..6).map(|id| unit(vec![put(&id.to_string(), &large)])).collect()));
+    let kept = dump(&shard.view).into_iter().filter(|(key, _)| key[0] == keys::CHANGE);
+    let sizes: Vec<_> = kept.map(|(key, value)| bytes_u64(key.len() + value.len())).collect();
+    assert_eq!(sizes, [shard.header().changes_bytes]);
+}

@@ -20,6 +20,9 @@ use crate::apply::{Apply, bytes_u64};
 use crate::changes::{Change, kind_of};
 use crate::{SLOT_MAX, View, keys};
 
+/// The reply to an edit keeps its own copy of a document up to this size. A larger one shares the stored record.
+const COPIED_BYTES_MAX: usize = 4 << 10;
+
 impl<V: View + ?Sized> Apply<'_, V> {
     /// Runs `ops` until one fails, and returns a reply for each. Unless all have succeeded, the caller rolls the unit back.
     pub(crate) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
@@ -189,8 +192,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.record_change(slot, &Change { kind, key: &key, old, new, restored });
         }
         let changed_before = self.overlay.changed_bytes;
+        let is_large = rewrites && record.as_ref().is_some_and(|new| new.body.len() > COPIED_BYTES_MAX);
+        let shared_key = is_large.then(|| key.clone());
         self.replace_checked(key, old.as_ref(), record.as_ref())?;
         *touched_bytes += self.overlay.changed_bytes - changed_before;
+        let record = shared_key.map_or(Ok(record), |key| self.stored(&key))?;
         Ok(with_document(success(done, record.as_ref()), op, record.as_ref().or(live)))
     }
 

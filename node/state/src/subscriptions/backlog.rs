@@ -74,9 +74,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Copies a record that retention removes into the backlogs that still need it.
     pub(crate) fn keep_unacknowledged(&mut self, stored: &Bytes) -> Result<(), StoreError> {
-        if self.shard.queues.is_empty() {
-            return Ok(());
-        }
         let record = &changes::decode::<ChangeRecord>(stored.clone())?;
         for queue in self.queues_of(record) {
             if queue.replayed.is_some_and(|replayed| replayed < record.position) {
@@ -93,10 +90,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     self.find_entry(&queue, event_number(record, event.kind), record.id_hash())?
                 {
                     self.store_entry(&queue, &Entry { copied: true, ..entry });
-                    self.overlay.put(
-                        key(COPY, queue.info.id, entry.event, entry.hash),
-                        Bytes::copy_from_slice(stored),
-                    );
+                    self.overlay.put(key(COPY, queue.info.id, entry.event, entry.hash), stored.clone());
                 }
             }
         }

@@ -204,3 +204,12 @@ fn small_documents_stay_in_their_page_while_it_has_room() {
         assert_eq!(outcomes(&shard).0, 0);
     }
 }
+
+#[test]
+fn the_reply_to_a_patch_has_no_copy_of_a_large_document() {
+    let mut shard = Shard::default();
+    shard.op(1, large(1, "a"));
+    let reply = shard.op(1, merge("a", r#"{"n":1}"#));
+    let stored = shard.view.get(&crate::document_key(1, "a", None)).unwrap().unwrap();
+    assert!(stored.as_ptr_range().contains(&reply.document.as_ptr()));
+}
