@@ -297,7 +297,9 @@ impl Node {
             }
             Some(shard) => {
                 let (cache, scans) = (Arc::clone(&self.cache), Arc::clone(&self.admission.scans));
-                let machine = ShardMachine::on_node(replica, cache, scans, self.config.buffers());
+                let apply_memory = Arc::clone(&self.admission.apply_memory);
+                let machine =
+                    ShardMachine::on_node(replica, cache, scans, apply_memory, self.config.buffers());
                 let opened = self.groups.open(group, replica, Arc::clone(&machine) as _).await;
                 if let Ok(group) = &opened {
                     warm::send_before_transfers(group, shard, &self.admission.traffic, &self.peers);

@@ -1,5 +1,6 @@
 //! What every part of the node may use: its settings, clock, cache and pacer, and the list of its replicas.
 
+pub mod apply_memory;
 pub mod blocking;
 pub(crate) mod cache;
 pub(crate) mod cache_shares;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use borough_net::load::memory::{Amount, MemoryBudget};
 use tokio::sync::Semaphore;
 
+use crate::base::apply_memory::ApplyMemory;
 use crate::base::blocking::Scans;
 use crate::base::config::Config;
 use crate::base::pace::Pacer;
@@ -17,6 +18,7 @@ pub(crate) struct Admission {
     pub requests: Semaphore,
     pub proposed_bytes: AtomicU64,
     pub scans: Arc<Scans>,
+    pub apply_memory: Arc<ApplyMemory>,
     pub pacer: Arc<Pacer>,
     /// The part of the memory budget that the router in this process leaves to the node.
     pub memory: Arc<MemoryBudget>,
@@ -32,6 +34,7 @@ impl Admission {
             requests: Semaphore::new(config.limits.requests_max),
             proposed_bytes: AtomicU64::new(0),
             scans: Scans::new(),
+            apply_memory: ApplyMemory::new(config.buffers().apply_bytes()),
             pacer,
             memory: MemoryBudget::new(Amount { memory, ..Amount::UNLIMITED }),
             router_memory,

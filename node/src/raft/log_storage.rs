@@ -159,7 +159,7 @@ fn half_open(range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
 }
 
 /// Stands for an entry that is still to be read. No stored entry has an empty payload.
-const UNREAD: EntryPayload<Proposal, Membership> = EntryPayload::Normal(Proposal(Bytes::new()));
+pub(super) const UNREAD: EntryPayload<Proposal, Membership> = EntryPayload::Normal(Proposal(Bytes::new()));
 
 /// Replaces the placeholders among `items`, which are consecutive. It reads one page at a time, as they are consumed.
 pub(super) fn read_lazily(

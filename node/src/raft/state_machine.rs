@@ -41,13 +41,14 @@ use super::drains::Drains;
 use super::invariants::Invariants;
 use super::leadership::lag::{Followers, Meter};
 use super::leadership::lease::{Lease, Promise};
-use super::log_storage::read_lazily;
+use super::log_storage::{UNREAD, read_lazily};
 use super::timeline::{Stage, Timeline};
 use super::transport::notices::Notices;
 use super::types::{
     LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig, applied_from_wire, applied_to_wire,
     log_id_to_wire, proposal_message,
 };
+use crate::base::apply_memory::{Reservation, Shortage};
 use crate::base::blocking::Adaptive;
 
 /// The prefix of Raft's own keys in a space. State machines must not touch them.
@@ -86,7 +87,8 @@ pub trait Machine: Send + Sync + 'static {
     ) -> Result<Vec<Reply>, StoreError>;
 
     /// Like [`Self::apply`], but it may stop after any command, and returns only the replies up to there.
-    /// It calls `position` once with their number, before any effect is visible.
+    /// It calls `position` once with their number, before any effect is visible. After a [`Shortage`] it has done
+    /// neither, and is called again with the memory that was `reserved` for it.
     ///
     /// # Errors
     /// [`StoreError`]; the replica then stops.
@@ -94,9 +96,10 @@ pub trait Machine: Send + Sync + 'static {
         &self,
         space: &VersionedSpace,
         commands: &[(u64, Bytes)],
+        _reserved: Option<Reservation>,
         position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
-    ) -> Result<Vec<Reply>, StoreError> {
-        self.apply(space, commands, position(commands.len()))
+    ) -> Result<Result<Vec<Reply>, Shortage>, StoreError> {
+        self.apply(space, commands, position(commands.len())).map(Ok)
     }
 
     /// Called after each batch, before its index is published. `begin_scan` starts a scan of the state that it has left.
@@ -444,26 +447,39 @@ impl ReplicaState {
     }
 
     async fn apply(self: &Arc<Self>, mut items: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        let mut reserved = None;
         while !items.is_empty() {
             self.read_ahead();
-            let state = Arc::clone(self);
-            items = self.applies.run(move || state.apply_batch(items)).await??;
-            if !items.is_empty() {
+            let (state, memory) = (Arc::clone(self), reserved.take());
+            let (later, shortage) = self.applies.run(move || state.apply_batch(items, memory)).await??;
+            items = later;
+            if let Some(shortage) = shortage {
+                // Any number of replicas may wait, so they keep no entries in memory.
+                for (entry, _) in &mut items {
+                    entry.payload = UNREAD;
+                }
+                reserved = Box::pin(shortage.wait()).await;
+                if self.stopped.load(Ordering::Relaxed) {
+                    break;
+                }
+                items = read_lazily(self, items).collect::<io::Result<_>>()?;
+            } else if !items.is_empty() {
                 tokio::task::yield_now().await;
             }
         }
         Ok(())
     }
 
-    /// Returns the items that the machine has left for the next batch.
+    /// Returns the items that the machine has left for the next batch, and the memory that they must wait for.
     fn apply_batch(
         &self,
         mut items: Vec<EntryResponder<TypeConfig>>,
-    ) -> io::Result<Vec<EntryResponder<TypeConfig>>> {
-        let Some(mut last) = items.last().map(|(entry, _)| entry.log_id) else { return Ok(items) };
+        reserved: Option<Reservation>,
+    ) -> io::Result<(Vec<EntryResponder<TypeConfig>>, Option<Shortage>)> {
+        let Some(mut last) = items.last().map(|(entry, _)| entry.log_id) else { return Ok((items, None)) };
         let mut position = self.position.lock();
         if self.stopped.load(Ordering::Relaxed) {
-            return Ok(Vec::new());
+            return Ok((Vec::new(), None));
         }
         let mut commands = Vec::with_capacity(items.len());
         for (entry, _) in &items {
@@ -489,8 +505,11 @@ impl ReplicaState {
             (Bytes::from_static(APPLIED_KEY), encoded)
         };
         let timed = self.timeline.begin(Stage::Apply, commands.iter().map(|(index, _)| *index));
-        let replies = self.machine.apply_some(&self.space.load().space, &commands, &mut end_batch);
-        let replies = replies.map_err(io::Error::other)?;
+        let replies = self.machine.apply_some(&self.space.load().space, &commands, reserved, &mut end_batch);
+        let replies = match replies.map_err(io::Error::other)? {
+            Ok(replies) => replies,
+            Err(shortage) => return Ok((items, Some(shortage))),
+        };
         drop(timed);
         let applied = commands.partition_point(|&(index, _)| index <= last.index);
         assert_eq!(replies.len(), applied, "{}: replies to the commands up to {last}", self.id);
@@ -530,7 +549,7 @@ impl ReplicaState {
             }
         }
         self.drain_if_due();
-        Ok(later)
+        Ok((later, None))
     }
 
     /// Starts a background drain of the write buffer if enough is buffered.

@@ -18,7 +18,7 @@ use borough_state::reshard::Phase;
 use borough_state::reshard::seed::Checkpoint;
 use borough_state::subscriptions::Queues;
 use borough_state::txn::Table;
-use borough_state::{Emptied, Header, Memory};
+use borough_state::{Emptied, Header, Memory, Swept};
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use prost::Message;
@@ -36,6 +36,7 @@ use super::row_cache::RowCache;
 use super::throttle::Throttle;
 use super::unapplied::Unapplied;
 use super::waiters::{Concerns, Waiters};
+use crate::base::apply_memory::{ApplyMemory, Reservation, Room, Shortage};
 use crate::base::blocking::{Adaptive, Scans};
 use crate::base::cache::Cache;
 use crate::base::clock::thread_cpu_time;
@@ -47,6 +48,7 @@ pub struct ShardMachine {
     replica: ReplicaId,
     pub(super) cache: Arc<Cache>,
     pub(super) scans: Arc<Scans>,
+    apply_memory: Arc<ApplyMemory>,
     buffers: Buffers,
     header: Mutex<Header>,
     /// The shard's time after the last batch. Unlike the header, it is set before that batch's effects are visible.
@@ -54,7 +56,7 @@ pub struct ShardMachine {
     /// Apply's memory after the last batch. Whoever holds it finds `loaded_space`, its contents and `queues` in the same state.
     pub(super) memory: Mutex<Memory>,
     pub(super) loaded_space: Mutex<Option<Instance>>,
-    /// See [`ApplyView::cached_as`]. It is `None` while a batch is written, and stays so if that fails.
+    /// The instance whose cache entries apply may read. It is `None` while a batch is written, and stays so if that fails.
     cached_as: Mutex<Option<Instance>>,
     /// Since when each subscription has been [stalled](Memory::is_stalled). Reports must not wait for `memory`.
     pub(super) stalls: Mutex<BTreeMap<u64, tokio::time::Instant>>,
@@ -110,19 +112,22 @@ pub struct ShardMachine {
 
 impl ShardMachine {
     pub fn new(replica: ReplicaId, cache: Arc<Cache>) -> Arc<Self> {
-        Self::on_node(replica, cache, Scans::new(), Buffers::STANDARD)
+        let buffers = Buffers::STANDARD;
+        Self::on_node(replica, cache, Scans::new(), ApplyMemory::new(buffers.apply_bytes()), buffers)
     }
 
     pub(crate) fn on_node(
         replica: ReplicaId,
         cache: Arc<Cache>,
         scans: Arc<Scans>,
+        apply_memory: Arc<ApplyMemory>,
         buffers: Buffers,
     ) -> Arc<Self> {
         Arc::new(Self {
             replica,
             cache,
             scans,
+            apply_memory,
             buffers,
             header: Mutex::default(),
             next_time_ms: AtomicU64::new(u64::MAX),
@@ -167,6 +172,15 @@ impl ShardMachine {
     /// Counters and time of the shard as applied here.
     pub fn header(&self) -> Header {
         *self.header.lock()
+    }
+
+    /// A view for rehearsals, which share apply's memory. They run beside apply, so they cannot rely on the cache.
+    pub(crate) fn rehearsal_view<'a>(
+        &'a self,
+        space: &'a VersionedSpace,
+        reserved: Option<Reservation>,
+    ) -> ApplyView<'a> {
+        ApplyView::new(space, &self.cache, None, self.apply_memory.room(reserved))
     }
 
     /// The newest deadline that a read may have left out as expired, if the shard had `time_ms` when it began. A repair
@@ -309,16 +323,21 @@ impl Machine for ShardMachine {
         commands: &[(u64, Bytes)],
         position: (Bytes, Bytes),
     ) -> Result<Vec<Reply>, StoreError> {
-        self.apply_until(space, commands, usize::MAX, &mut |_| position.clone())
+        // The caller cannot wait, and in a pool of its own nothing has to.
+        let own = ApplyMemory::new(0);
+        let applied =
+            self.apply_until(space, commands, usize::MAX, own.room(None), &mut |_| position.clone())?;
+        Ok(applied.unwrap_or_default())
     }
 
     fn apply_some(
         &self,
         space: &VersionedSpace,
         commands: &[(u64, Bytes)],
+        reserved: Option<Reservation>,
         position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
-    ) -> Result<Vec<Reply>, StoreError> {
-        self.apply_until(space, commands, INLINE_EFFORT_MAX, position)
+    ) -> Result<Result<Vec<Reply>, Shortage>, StoreError> {
+        self.apply_until(space, commands, INLINE_EFFORT_MAX, self.apply_memory.room(reserved), position)
     }
 
     fn load_threads(&self) -> Option<&Arc<Adaptive>> {
@@ -339,37 +358,50 @@ impl Machine for ShardMachine {
 
 impl ShardMachine {
     /// Ends the batch once its effort and its writes pass `effort_max`. Small entries can name large documents, so only
-    /// this bounds its time and memory (I8). If there is such a limit, a checkpoint also ends the batch.
+    /// this bounds its time and memory (I8). If there is such a limit, a checkpoint also ends the batch, and so does a lack of
+    /// memory. If that is noticed only within an entry, the whole batch is discarded.
     fn apply_until(
         &self,
         space: &VersionedSpace,
         commands: &[(u64, Bytes)],
         effort_max: usize,
+        room: Room<'_>,
         position: &mut dyn FnMut(usize) -> (Bytes, Bytes),
-    ) -> Result<Vec<Reply>, StoreError> {
+    ) -> Result<Result<Vec<Reply>, Shortage>, StoreError> {
         let before = self.header();
         let cpu_before = (self.limit_factor() > 1).then(thread_cpu_time);
         // Whatever fails from here on, nothing of it is taken for what the space holds.
         let mut memory = self.memory.lock();
-        let view = ApplyView { space, cache: &self.cache, cached_as: *self.cached_as.lock() };
+        let view = ApplyView::new(space, &self.cache, *self.cached_as.lock(), room);
         // Every view is passed as `dyn`, so that apply is compiled only once.
         let mut apply =
             borough_state::resume::<dyn borough_state::View>(&view, before, std::mem::take(&mut *memory));
         let (mut replies, mut effort) = (Vec::with_capacity(commands.len()), 0);
         let mut checkpoint = None;
         for (index, bytes) in commands {
-            if checkpoint.is_some() || effort + apply.written_bytes() > effort_max {
+            if checkpoint.is_some()
+                || effort + apply.written_bytes() > effort_max
+                || !view.admits_entry(bytes.len())
+            {
                 break;
             }
             replies.push(match in_place(bytes.len(), || wire::Command::decode(bytes.clone())) {
                 Ok(command) => {
+                    let own = apply.effort(&command);
+                    if view.room.shortage().is_some() {
+                        break;
+                    }
                     if !borough_state::txn::releases_locks(&command) {
-                        self.last_write.store(*index, Ordering::Release);
+                        self.last_write.fetch_max(*index, Ordering::Release);
                     }
                     checkpoint = Checkpoint::of(*index, &command).filter(|_| effort_max < usize::MAX);
-                    let own = apply.effort(&command);
                     effort += own;
-                    Reply::Shard(in_place(own, || apply.apply(*index, &command))?)
+                    let reply = in_place(own, || apply.apply(*index, &command));
+                    if let Some(shortage) = view.room.shortage() {
+                        *memory = Memory::with_other_windows(self.buffers.other_windows());
+                        return Ok(Err(shortage));
+                    }
+                    Reply::Shard(without_unshown_documents(reply?, &command))
                 }
                 // The same bytes on every replica: all of them skip it alike (I5).
                 Err(error) => {
@@ -378,7 +410,12 @@ impl ShardMachine {
                 }
             });
         }
+        let written_bytes = apply.written_bytes();
         let mut applied = apply.finish();
+        if let Some(shortage) = view.room.shortage().filter(|_| replies.is_empty()) {
+            *memory = applied.memory;
+            return Ok(Err(shortage));
+        }
         let (key, value) = position(replies.len());
         applied.batch.changes.push((key, Some(value)));
         let indexes = applied.memory.indexes().filter(|_| applied.header.has_tables);
@@ -387,7 +424,7 @@ impl ShardMachine {
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         self.next_time_ms.store(applied.header.time_ms, Ordering::Release);
         let cached_as = self.cached_as.lock().take();
-        space.apply(applied.batch)?;
+        in_place(written_bytes, || space.apply(applied.batch))?;
         self.emptied.after_batch(&applied.touched);
         let mut concerns_all = before.is_closed() || applied.header.is_closed();
         if let Some(rules) = applied.memory.rules().filter(|_| applied.header.has_changes)
@@ -430,25 +467,38 @@ impl ShardMachine {
         if let Some(checkpoint) = checkpoint.filter(|checkpoint| checkpoint.is_journaled(&applied.header)) {
             self.checkpoints.reach(checkpoint);
         }
-        if applied.swept.documents > 0 {
-            metrics::counter!("borough_swept_documents_total").increment(applied.swept.documents);
-        }
-        if applied.swept.keys_evicted > 0 {
-            metrics::counter!("borough_idempotency_evicted_total").increment(applied.swept.keys_evicted);
-        }
-        if bodies_dropped > 0 {
-            metrics::counter!("borough_idempotency_bodies_dropped_total").increment(bodies_dropped);
-        }
-        let borough_state::Swept { changes_aged, changes_evicted, changes_held, .. } = applied.swept;
-        for (reason, count) in [("age", changes_aged), ("size", changes_evicted), ("held", changes_held)] {
-            if count > 0 {
-                metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(count);
-            }
-        }
+        count_removals(&applied.swept, bodies_dropped);
         if let Some(cpu_before) = cpu_before {
             let took = thread_cpu_time().saturating_sub(cpu_before);
             self.apply_cpu_ns.fetch_add(u64::try_from(took.as_nanos()).unwrap_or(0), Ordering::Relaxed);
         }
-        Ok(replies)
+        Ok(Ok(replies))
+    }
+}
+
+/// No caller gets the patched documents of several operations, and a reply outlasts its batch's reservation.
+fn without_unshown_documents(mut reply: wire::CommandReply, command: &wire::Command) -> wire::CommandReply {
+    if command.units.iter().flat_map(|unit| &unit.ops).nth(1).is_some() {
+        reply.omit_merged_documents();
+    }
+    reply
+}
+
+fn count_removals(swept: &Swept, bodies_dropped: u64) {
+    if swept.documents > 0 {
+        metrics::counter!("borough_swept_documents_total").increment(swept.documents);
+    }
+    if swept.keys_evicted > 0 {
+        metrics::counter!("borough_idempotency_evicted_total").increment(swept.keys_evicted);
+    }
+    if bodies_dropped > 0 {
+        metrics::counter!("borough_idempotency_bodies_dropped_total").increment(bodies_dropped);
+    }
+    for (reason, count) in
+        [("age", swept.changes_aged), ("size", swept.changes_evicted), ("held", swept.changes_held)]
+    {
+        if count > 0 {
+            metrics::counter!("borough_changes_trimmed_total", "reason" => reason).increment(count);
+        }
     }
 }

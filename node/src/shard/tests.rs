@@ -9,7 +9,7 @@ use borough_node_storage::identity::DataDir;
 use borough_node_storage::store::MemoryEngine;
 use borough_node_storage::wal::Driver;
 use borough_proto::{GroupId, NodeId, ReplicaId};
-use borough_state::tests::{command, merge, put, ttl, unit};
+use borough_state::tests::{command, merge, planned, put, ttl, unit};
 use futures::FutureExt as _;
 
 use super::*;
@@ -239,7 +239,8 @@ async fn small_entries_that_name_a_large_document_are_not_batched() {
             assert_eq!(applied, expected);
             (bytes::Bytes::from_static(b"r/test"), bytes::Bytes::new())
         };
-        let replies = alone.shard.machine.apply_some(&storage.space, &commands, &mut position).unwrap();
+        let replies =
+            alone.shard.machine.apply_some(&storage.space, &commands, None, &mut position).unwrap().unwrap();
         assert_eq!(replies.len(), expected);
         index += 4;
     }
@@ -255,5 +256,38 @@ async fn the_target_of_a_split_keeps_its_log_for_a_follower_that_is_away() {
     let create = wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() };
     alone.shard.group.propose(proposal(&create)).await.unwrap();
     assert!(grows_fast());
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_entry_waits_for_the_nodes_memory_and_is_then_applied_once() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let large = format!(r#"{{"n":0,"text":"{}"}}"#, "x".repeat(600_000));
+    let ids = || (0..8).map(|number| number.to_string());
+    alone.write(1, ids().map(|id| put(&id, &large)).collect()).await;
+    let (memory, applied) = (&alone.node.admission.apply_memory, || alone.shard.group.state.applied());
+    // With nothing left it does not start. With 8 MiB it is discarded halfway.
+    for (round, spare_rooms) in [(1, 0), (2, 4)] {
+        let overflow = memory.room(None);
+        assert!(overflow.fits(usize::MAX));
+        let rooms = std::iter::repeat_with(|| memory.room(None)).take_while(|room| room.fits(1 << 20));
+        let mut others: Vec<_> = rooms.collect();
+        others.truncate(others.len().saturating_sub(spare_rooms));
+        alone.write(2, vec![put("small", "{}")]).await;
+
+        let add = |id: String| planned(&id, serde_json::json!({"update": {"add": {"n": 1}}}));
+        let (before, mut writing) = (applied(), Box::pin(alone.write(2, ids().map(add).collect())));
+        assert!(tokio::time::timeout(Duration::from_secs(10), &mut writing).await.is_err());
+        assert_eq!(applied(), before);
+        drop(overflow);
+        writing.await;
+        for id in ids() {
+            let key = wire::DocumentKey { collection: 1, id, sort: None };
+            let stored =
+                borough_state::read(&alone.shard.group.state.space().space, &key, 0).unwrap().unwrap();
+            assert_eq!(serde_json::from_slice::<serde_json::Value>(&stored.body).unwrap()["n"], round);
+        }
+    }
+    assert_eq!(alone.shard.machine.header().documents, 9);
     alone.end().await;
 }

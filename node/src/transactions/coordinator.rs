@@ -20,12 +20,13 @@ use borough_state::{Header, View, locked_for};
 use bytes::Bytes;
 use futures::future::join_all;
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::participant::{Wait, acquire, contended, merge_locks, quiescing};
 use super::plan::{Attempt, Transaction};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
+use crate::base::apply_memory::{Reservation, Shortage};
 use crate::shard::locks::{Purpose, Ticket};
 use crate::shard::sealed;
 
@@ -229,7 +230,13 @@ impl<'h, H: Host> Coordinator<'h, H> {
     }
 
     async fn round(&mut self) -> Result<(), Fault> {
-        self.plan()?;
+        let mut reserved = None;
+        while let Some(shortage) = self.plan(reserved.take())? {
+            let waited = Box::pin(timeout_at(self.wait.until, shortage.wait())).await;
+            let why = "large writes wait for the node's memory";
+            reserved = waited
+                .map_err(|_| Fault::new(FaultCode::Contended, why).with_outcome(Outcome::NotApplied))?;
+        }
         let distributed = self.attempts().filter(|attempt| !attempt.prepares.is_empty());
         let running = RunningGuard(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
         // The commit would be refused, and its prepares would delay the transactions that the split waits for.
@@ -248,8 +255,8 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.check_conflicts().await
     }
 
-    /// Plans an attempt for each open unit that does not depend on an earlier one.
-    fn plan(&mut self) -> Result<(), Fault> {
+    /// Plans an attempt for each open unit that does not depend on an earlier one. After a shortage, call it again.
+    fn plan(&mut self, reserved: Option<Reservation>) -> Result<Option<Shortage>, Fault> {
         let (map, storage, machine) = (self.host.map(), self.host.storage(), self.host.machine());
         let header = Header { time_ms: self.host.now_ms(), ..machine.header() };
         if header.is_closed() {
@@ -260,6 +267,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let (mut used, mut named) = (BTreeMap::<Bytes, bool>::new(), BTreeSet::<Bytes>::new());
         let mut order = Order::default();
         let (mut budget, mut effort) = (self.work_left(), 0);
+        let view = machine.rehearsal_view(&storage.space, reserved);
         for transaction in &mut self.transactions {
             transaction.attempt = None;
             if transaction.outcome.is_some() {
@@ -272,15 +280,14 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 && !transaction.targets.iter().any(|key| used.contains_key(key))
             {
                 let own = transaction.unit_for(self.host.id());
-                let rehearsal = txn::Rehearsal::new(
-                    &storage.space as &dyn View,
-                    header,
-                    machine.indexes.load_full(),
-                    &own,
-                );
+                let rehearsal =
+                    txn::Rehearsal::new(&view as &dyn View, header, machine.indexes.load_full(), &own);
                 effort += rehearsal.effort;
                 let before = budget;
                 let rehearsed = in_place(effort, || rehearsal.run(&mut budget));
+                if let Some(shortage) = view.room.shortage() {
+                    return Ok(Some(shortage));
+                }
                 transaction.work = before.zip(budget).map_or(0, |(before, after)| before - after);
                 let txn = Txn {
                     nonce: self.host.random(),
@@ -295,7 +302,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
             used.extend(keys);
             named.extend(transaction.targets.iter().cloned());
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn prepare_and_commit(&mut self) -> Result<(), Fault> {

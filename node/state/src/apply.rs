@@ -154,6 +154,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         crate::tests::recording::note_shard_entry(self.overlay.view, index, command);
         let before = self.header;
         let reply = self.apply_entry(index, command)?;
+        self.overlay.reserve(0)?;
         self.check_invariants(&before, command);
         Ok(reply)
     }

@@ -90,6 +90,14 @@ pub trait View {
 
     /// Keys and values of `range` in key order, or in reverse.
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_>;
+
+    /// Apply reports the memory of its batch's changes here, as they grow.
+    ///
+    /// # Errors
+    /// Any, to abandon the batch for lack of memory.
+    fn reserve(&self, _written_bytes: usize) -> Result<(), StoreError> {
+        Ok(())
+    }
 }
 
 impl<S: Space + ?Sized> View for S {

@@ -19,6 +19,8 @@ const MEMORY_MIB_MAX: u64 = 4 * STANDARD_MIB_MAX;
 const CPUS_PER_COMPACTION: usize = 4;
 /// The program, its connections, Raft's copies of entries, chunks in flight and the queues' windows.
 const PROCESS_BYTES: u64 = 150 * MIB;
+/// The one entry that may exceed apply's pool: the most documents that a request patches, and their change records.
+const LARGE_ENTRY_BYTES: u64 = 120 * MIB;
 
 /// A planned memory, in MiB.
 #[derive(Debug, Clone, Copy)]
@@ -67,6 +69,11 @@ impl Buffers {
         self.shrunk(16 * MIB, 64 * MIB)
     }
 
+    /// The pool from which all shards take the memory to apply entries.
+    pub(crate) fn apply_bytes(self) -> u64 {
+        self.grown(self.shrunk(8 * MIB, 64 * MIB))
+    }
+
     /// How many full windows of queues a shard keeps besides the one in use.
     pub(crate) fn other_windows(self) -> usize {
         self.shrunk(3, 15) as usize
@@ -93,7 +100,9 @@ impl Config {
         let engine = buffers.fjall(self.cpus()).held_bytes_max / 4 * 5 + 3 * buffers.overlay_bytes_max();
         let writes = [self.log.cache_bytes, limits.proposed_bytes_max, limits.engine_buffer_bytes_max];
         let snapshots = buffers.incoming_snapshots_bytes() / 2 * 3;
-        let others = [caches, engine, snapshots, self.effective_memory_budget_bytes() as u64, PROCESS_BYTES];
+        let apply = buffers.apply_bytes() + LARGE_ENTRY_BYTES;
+        let others =
+            [caches, engine, snapshots, apply, self.effective_memory_budget_bytes() as u64, PROCESS_BYTES];
         writes.into_iter().chain(others).fold(0, u64::saturating_add)
     }
 

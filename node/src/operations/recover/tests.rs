@@ -132,7 +132,7 @@ fn shard(words: &str) -> (History, Vec<wire::Command>) {
                 let locks = locks_of(&entry(Kind::Prepare(0), "other").units[0]);
                 history
                     .prepared
-                    .insert(TXN, Arc::new(Prepared { txn: TXN, coordinator: 0, entry: 5, locks }));
+                    .insert(TXN, Arc::new(Prepared { txn: TXN, coordinator: 0, entry: 5, locks, bytes: 0 }));
             }
             "apply" | "discard" => {
                 log.push(entry(Kind::Resolve(wire::Resolve { commit: word == "apply", entry: 5 }), ""));

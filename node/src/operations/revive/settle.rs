@@ -105,9 +105,10 @@ async fn read(
     for one in first.prepared {
         let (txn, locks) =
             (one.txn.unwrap_or_default(), one.writes.into_iter().map(|key| (key, true)).collect());
-        history
-            .prepared
-            .insert(txn, Arc::new(Prepared { txn, coordinator: one.coordinator, entry: one.entry, locks }));
+        history.prepared.insert(
+            txn,
+            Arc::new(Prepared { txn, coordinator: one.coordinator, entry: one.entry, locks, bytes: 0 }),
+        );
     }
     for one in first.decisions {
         let txn = one.txn.unwrap_or_default();

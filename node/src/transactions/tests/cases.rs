@@ -323,3 +323,23 @@ fn an_index_is_published_after_the_locks_that_precede_it() {
     });
     assert!(!machine.indexes.load().is_empty() && machine.locks.in_use());
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_rehearsal_of_large_documents_waits_for_memory() {
+    let (cluster, large) = (Cluster::new(0), format!(r#"{{"text":"{}"}}"#, "x".repeat(300_000)));
+    let ids = [0, 1].map(|shard| cluster.id_in(shard, "a"));
+    write(&cluster, put(&ids[0], &large)).await.unwrap();
+    let request = || command(0, vec![unit(ids.iter().map(|id| put(id, "{}")).collect())]);
+    let Replica { machine, storage, .. } = cluster.shards[0].lock().leader.clone();
+    let views = std::iter::repeat_with(|| machine.rehearsal_view(&storage.space, None));
+    let others: Vec<_> = views.take_while(|view| view.room.fits(1 << 20)).collect();
+    let refused = cluster.write(request(), in_ms(1000)).await.unwrap_err();
+    assert_eq!((refused.outcome(), log_of(&cluster, 1).len()), (Outcome::NotApplied, 0));
+
+    let release = async {
+        sleep_ms(100).await;
+        drop(others);
+    };
+    let (written, ()) = tokio::join!(cluster.write(request(), in_ms(1000)), release);
+    assert_eq!(statuses(&written.unwrap().0.units[0]), [OpStatus::Replaced, OpStatus::Created]);
+}

@@ -48,9 +48,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let mut effort = 0;
         for unit in units {
             match unit.step.as_deref().and_then(|step| step.txn.zip(step.kind.as_ref())) {
-                Some((txn, Kind::Resolve(_))) if !self.shard.indexes.is_empty() => {
-                    effort +=
-                        self.overlay.read_ahead(keys::transaction(keys::PREPARED, txn)) * limits::INDEXES_MAX;
+                Some((txn, Kind::Resolve(_))) => {
+                    let passes = if self.shard.indexes.is_empty() { 1 } else { limits::INDEXES_MAX };
+                    effort += passes * self.prepared_bytes(txn);
                 }
                 Some((_, Kind::Erase(_) | Kind::RepairTime(_))) => return HIGH,
                 _ => {}

@@ -9,6 +9,9 @@ use bytes::Bytes;
 
 use crate::View;
 
+/// The memory of a change besides its key and value: in the map, the undo log and the batch.
+const CHANGE_BYTES: usize = 192;
+
 /// What a key holds in this batch: `Some(None)` is removed, `None` is not touched.
 type Change = Option<Option<Bytes>>;
 
@@ -40,7 +43,13 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         }
     }
 
+    /// Fails if the view has no memory for the changes so far, and `more_bytes` (I8).
+    pub fn reserve(&self, more_bytes: usize) -> Result<(), StoreError> {
+        self.view.reserve(self.changed_bytes + self.changes.len() * CHANGE_BYTES + more_bytes)
+    }
+
     pub fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        self.reserve(0)?;
         match self.changes.get(key).or_else(|| self.ahead.get(key)) {
             Some(change) => Ok(change.clone()),
             None => self.view.get(key),

@@ -78,8 +78,9 @@ fn net_kinds(
 
 impl PrepareRecord {
     pub(super) fn into_prepared(self) -> Arc<Prepared> {
+        let bytes = self.intents.iter().filter_map(|intent| intent.record.as_ref()).map(Bytes::len).sum();
         let locks = self.intents.into_iter().map(|intent| (intent.key.into(), intent.writes)).collect();
-        Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks })
+        Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks, bytes })
     }
 }
 
@@ -162,7 +163,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    pub(crate) fn prepared_bytes(&self, txn: Txn) -> usize {
+        self.shard.transactions.prepared.get(&txn).map_or(0, |prepared| prepared.bytes)
+    }
+
     fn prepare_record(&self, txn: Txn) -> Result<PrepareRecord, StoreError> {
+        // Unlike other values, it can be too large to be counted only after it was read.
+        self.overlay.reserve(2 * self.prepared_bytes(txn))?;
         let bytes = self.overlay.get(&keys::transaction(keys::PREPARED, txn))?;
         PrepareRecord::decode(bytes.ok_or_else(|| damaged("prepare record", &"not found"))?)
             .map_err(|error| damaged("prepare record", &error))

@@ -24,6 +24,8 @@ pub struct Prepared {
     /// The log index of the prepare.
     pub entry: u64,
     pub locks: LockSet,
+    /// The size of the records that it will write.
+    pub bytes: usize,
 }
 
 /// A commit record or, without participants, an abort record.
