@@ -1,4 +1,4 @@
-"""Runs `borough serve` machines on loopback, sized for 1 GiB of memory, and watches what they use. Linux only."""
+"""Runs `borough serve` machines on loopback, sized for a small memory, and watches what they use. Linux only."""
 
 import base64
 import contextlib
@@ -23,13 +23,16 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import memory
 from cluster import call, environment, server
 
 MIB = 1 << 20
 # A process above this is killed, so that a failing test leaves the computer usable.
 KILL_BYTES = 2048 * MIB
 WAIT_SECONDS = 120
-SETTINGS = ["cache-bytes=128MiB", "engine-cache-bytes=128MiB", "threads=2", "placement.settle=1s"]
+# Without a limit, the machines have the settings for this much memory.
+PLANNED_BYTES = 1024 * MIB
+SETTINGS = ["threads=2", "placement.settle=1s"]
 LOG_LINES_SHOWN = 10
 # An invitation expects the earlier machines at this port. Each run therefore has loopback addresses of its own.
 NODE_PORT = 7070
@@ -100,8 +103,15 @@ class Machine:
 class Cluster:
     """Machines with TLS and tokens. End users may read and write their own id in `own_collections`."""
 
-    def __init__(self, borough: Path, directory: Path, stack: contextlib.ExitStack, own_collections: Sequence[str]):
-        self.borough, self.directory, self.stack = borough, directory, stack
+    def __init__(
+        self,
+        borough: Path,
+        directory: Path,
+        stack: contextlib.ExitStack,
+        own_collections: Sequence[str],
+        limit_bytes: int | None,
+    ):
+        self.borough, self.directory, self.stack, self.limit_bytes = borough, directory, stack, limit_bytes
         self.machines: list[Machine] = []
         self.secret = secrets.token_hex(32)
         (directory / "secret").write_text(self.secret)
@@ -124,8 +134,10 @@ class Cluster:
         with contextlib.ExitStack() as held:
             port, admin_port = (held.enter_context(socket.create_server((host, 0))).getsockname()[1] for _ in range(2))
         addresses = [f"router.listen={host}:{port}", f"admin-listen={host}:{admin_port}", f"listen={host}:{NODE_PORT}"]
-        command = [self.borough, "serve", "--data-dir", self.directory / host, "--port", port, option]
-        command += ["--config", self.directory / "serve.toml", *(f"--set={text}" for text in SETTINGS + addresses)]
+        caches = [f"{name}-bytes={(self.limit_bytes or PLANNED_BYTES) // 8}" for name in ("cache", "engine-cache")]
+        command = [*self.limiter(), self.borough, "serve", "--data-dir", self.directory / host, "--port", port, option]
+        command += ["--config", self.directory / "serve.toml"]
+        command += [f"--set={text}" for text in SETTINGS + caches + addresses]
 
         def spawn(arguments: list[str], **options: Any) -> subprocess.Popen[bytes]:
             self.machines.append(Machine(host, port, admin_port, subprocess.Popen(arguments, **options)))
@@ -135,6 +147,16 @@ class Cluster:
         # The data is thrown away, so an orderly stop would only take time.
         self.stack.callback(self.machines[-1].process.kill)
         return self.machines[-1]
+
+    def limiter(self) -> list[str]:
+        """The words that put a machine into a cgroup of its own."""
+        if self.limit_bytes is None:
+            return []
+        # Files in a tmpfs would count against the limit, and the kernel could not reclaim them.
+        is_on_disk = subprocess.check_output(["stat", "-f", "-c%T", self.directory], text=True).strip() != "tmpfs"
+        words = self.stack.enter_context(memory.limited(self.limit_bytes)) if is_on_disk else []
+        print(f"a cgroup limits the machine to {self.limit_bytes // MIB} MiB" if words else "no cgroup is possible")
+        return words
 
     def invite(self, host: str) -> str:
         """Returns the option with which that machine joins."""
@@ -194,13 +216,15 @@ def host_of(number: int) -> str:
 
 
 @contextlib.contextmanager
-def serve(borough: Path, machines: int, own_collections: Sequence[str]) -> Iterator[Cluster]:
+def serve(
+    borough: Path, machines: int, own_collections: Sequence[str], limit_bytes: int | None = None
+) -> Iterator[Cluster]:
     """Yields a settled cluster in a temporary directory. After a failure, it prints the ends of the logs."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
     with tempfile.TemporaryDirectory(prefix="borough-load-") as directory, contextlib.ExitStack() as stack:
-        cluster = Cluster(borough.resolve(), Path(directory), stack, own_collections)
+        cluster = Cluster(borough.resolve(), Path(directory), stack, own_collections, limit_bytes)
         try:
             with repeating(cluster.measure, 0.02):
                 for host in map(host_of, range(1, machines)):

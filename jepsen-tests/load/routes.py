@@ -21,7 +21,7 @@ from machines import MIB, WAIT_SECONDS, Cluster, Failure, Machine, repeating, se
 from no_token import without_token
 from table import OWN_COLLECTIONS, Route, Table
 
-MEMORY_BYTES_MAX = 1024 * MIB
+MEMORY_BYTES_MAX = 512 * MIB
 BUDGET, RESERVED = "borough_memory_budget_bytes", "borough_memory_reserved_bytes"
 # A write counts here until it is applied, also after its caller has gone.
 UNAPPLIED = "borough_proposed_bytes"
@@ -144,6 +144,8 @@ class Test:
 
     def run(self, name: str, route: Route) -> Findings:
         self.findings = Findings()
+        route.set_up()
+        self.light_headers["Borough-Timeout-Ms"] = str(route.light_timeout_ms)
         for machine in self.cluster.machines:
             machine.peak_bytes = 0
         terms = self.terms()
@@ -274,7 +276,7 @@ def main() -> None:
     form = SHORT if options.short else FULL
     form = replace(form, connections=options.connections or form.connections, seconds=options.seconds or form.seconds)
 
-    with serve(options.borough, form.machines, [*OWN_COLLECTIONS, *COLLECTIONS]) as cluster:
+    with serve(options.borough, form.machines, [*OWN_COLLECTIONS, *COLLECTIONS], MEMORY_BYTES_MAX) as cluster:
         table, test = Table(cluster, form.share), Test(cluster, form)
         features = Features(table)
         # The table's last routes leave work running in the background.

@@ -67,6 +67,10 @@ class Route:
     refusal: str | None = None
     # Its requests are near or beyond limits of work or size, so an idle cluster may serve them, or refuse with these.
     limits: frozenset[str] = frozenset()
+    # Called once before the route's test. Unlike `requests`, it may change shards and leaders.
+    set_up: Callable[[], None] = lambda: None
+    # The deadline of the light user's requests meanwhile. This is the router's default.
+    light_timeout_ms: int = 10_000
 
 
 def encode(value: Any) -> bytes:
@@ -183,6 +187,8 @@ class Table:
             **self.reports(),
             **self.definitions(),
             **self.operations(),
+            # It is last, because the other routes expect a single shard.
+            "POST /v1/{collection}:batchWrite (two shards)": self.small_batch_of_large_documents(),
         }
 
     def documents(self, template: str, suffix: str, key: str, sort: dict[str, str]) -> dict[str, Route]:
@@ -297,6 +303,24 @@ class Table:
                 user("POST", "/v1/indexed:batchWrite", {"writes": retagging}),
             ),
         }
+
+    def small_batch_of_large_documents(self) -> Route:
+        """Its 5 kB make each of two shards write 48 MiB of documents, and record as much. No build scales it down."""
+        ids = [f"d{n}" for n in range(96)]
+
+        def set_up() -> None:
+            shard = self.cluster.status()["shards"][0]["id"]
+            split = self.admin("POST", f"/admin/v1/shards/{shard}:split?force=true")["id"]
+            wait_for("the split", lambda: "endedMs" in self.admin("GET", f"/admin/v1/operations/{split}"))
+            self.admin("PUT", "/admin/v1/collections/patched", {})
+            for name in ids:
+                self.admin("PUT", f"/v1/patched/{name}", self.large)
+            self.admin("PUT", "/admin/v1/subscriptions/patched", {"collection": "patched", "whenFull": "drop"})
+
+        writes = [{"patch": {"id": name, "merge": {"n": 1}}} for name in ids]
+        patches = replace(heavy(self.app("POST", "/v1/patched:batchWrite", {"writes": writes})), set_up=set_up)
+        # A slow build needs seconds for each shard, and later writes wait for that.
+        return replace(patches, light_timeout_ms=25_000) if self.share < 1 else patches
 
     def transactions(self, template: str, named: dict[str, str]) -> dict[str, Route]:
         def on_items(collection: str, count: int, op: dict[str, Any], reply_bytes: int = 0) -> Request:

@@ -1,0 +1,1 @@
+../../benches/large/memory.py
