@@ -125,6 +125,19 @@ async fn a_lost_write_is_resent_under_the_same_session_and_sequence() {
 }
 
 #[tokio::test]
+async fn commits_that_outlast_every_attempt_succeed() {
+    let attempt = Duration::from_millis(100);
+    let slowly = move |_, _: &wire::DataRequest| {
+        let Act::Answer(answer) = written() else { panic!("not an answer") };
+        Act::Delay(attempt * 3, answer)
+    };
+    let cluster = Cluster::with_attempt(attempt, 1, slowly).await;
+    cluster.forwarder.write(SHARD, units(), within(30_000)).await.unwrap();
+    let steps = wire::Steps { units: units(), ..Default::default() };
+    cluster.forwarder.steps(SHARD, steps, within(30_000)).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_write_with_many_values_arrives_whole_and_is_not_resent_to_a_slow_node() {
     let cluster = Cluster::with_attempt(Duration::from_millis(500), 1, |_, _| Act::Silence).await;
     let array =

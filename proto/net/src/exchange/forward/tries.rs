@@ -5,7 +5,9 @@ use std::time::Duration;
 use borough_proto::cluster::id::{NodeId, ShardId};
 use borough_proto::rest::error::{Outcome, RetryAdvice};
 use borough_proto::wire::{self, FaultCode, data_reply, data_request};
-use tokio::time::Instant;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, timeout_at};
 
 use super::route::Route;
 use super::{Answer, ForwardError, Forwarder, Why};
@@ -128,7 +130,37 @@ impl<'a> Tries<'a> {
                 Box::pin(self.end_round()).await?;
                 continue;
             };
+            let commits = self.writes || matches!(request.op, Some(data_request::Op::Steps(_)));
             let answer = self.forwarder.pool.call(node, request, until).await;
+            let is_late = commits && matches!(answer, Err(CallError::TimedOut { sent: true }));
+            if let Some(reply) = self.settle(node, answer).await? {
+                return Ok(reply);
+            }
+            if is_late {
+                return Box::pin(self.resend(op)).await;
+            }
+        }
+    }
+
+    /// Goes on like [`Self::send`], but also takes the answer to an attempt that is over. While a quorum needs a slow
+    /// disk, every commit takes longer than an attempt.
+    async fn resend(&mut self, op: impl Fn() -> data_request::Op) -> Result<wire::DataReply, ForwardError> {
+        let (forwarder, deadline, mut calls) = (self.forwarder, self.deadline, FuturesUnordered::new());
+        loop {
+            let Some(Attempt { node, mut request, until }) = self.attempt(&op, |_| 0)? else {
+                self.end_round().await?;
+                continue;
+            };
+            let (latest, left) = (self.attempts, deadline.saturating_duration_since(Instant::now()));
+            request.timeout_ms = borough_proto::text::units::millis_u32(left).max(1);
+            calls.push(async move { (latest, node, forwarder.pool.call(node, request, deadline).await) });
+            let (node, answer) = loop {
+                match timeout_at(until, calls.next()).await {
+                    Ok(Some((number, _, answer))) if number != latest && fault_of(&answer).is_some() => {}
+                    Ok(Some((_, node, answer))) => break (node, answer),
+                    Ok(None) | Err(_) => break (node, Err(CallError::TimedOut { sent: true })),
+                }
+            };
             if let Some(reply) = self.settle(node, answer).await? {
                 return Ok(reply);
             }
