@@ -119,7 +119,7 @@ deferred=(
   slow::{defects,preload}:: slow::remedies::{for_one_node,for_several_nodes}
   slow::lifecycle::{identity,operator_faults,readiness,serve_faults,slow_start}::
   slow::load::{costly::,embedded::flood::,tenants::tenants_cannot}
-  slow::outages::{lost_quorum,relay,slow_links}::
+  slow::outages::{lost_quorum,relay,slow_disk,slow_links}::
   slow::placement::{growth,locality,moves::settings,replica_count}:: slow::placement::moves::moves_survive
   slow::resharding::{hot::,large::a_follower,shrinking::a_cluster_replaces,shrinking::an_interrupted}
   slow::storage::{bounded_disk,damage,erasure::logs,full_disks,full_follower}::

@@ -183,6 +183,15 @@ tests:
       - expr: count(ALERTS{alertname="SlowLog", severity="warning", alertstate="firing"})
         eval_time: 660s
         exp_samples: [{labels: '{}', value: 1}]
+  - name: SlowLog (disk_slow)
+    interval: 30s
+    input_series:
+      - {series: 'borough_cluster_conditions{kind="disk_slow"}', values: '1x200'}
+    alert_rule_test: [{eval_time: 9m, alertname: SlowLog, exp_alerts: []}]
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="SlowLog", severity="warning", alertstate="firing"})
+        eval_time: 11m
+        exp_samples: [{labels: '{}', value: 1}]
   - name: OperationStuck (warning)
     interval: 30s
     input_series:

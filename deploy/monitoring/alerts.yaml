@@ -156,7 +156,9 @@ groups:
           summary: A damaged replica cannot be rebuilt, or replicas hold different data
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#when-a-replica-cannot-be-rebuilt'
       - alert: SlowLog
-        expr: histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
+        expr: |
+          histogram_quantile(0.99, rate(borough_log_flush_duration_seconds_bucket[5m])) > 0.1
+          or max(borough_cluster_conditions{kind="disk_slow"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:

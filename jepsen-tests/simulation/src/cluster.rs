@@ -352,6 +352,7 @@ impl Cluster {
         match fault {
             Fault::Takeover(takeover) => self.try_takeover(takeover)?,
             Fault::SlowFollowers(slow) => self.slow_down_followers(slow)?,
+            Fault::SlowFsyncs { slow, failing } => self.fail_beside_slow_disk(slow, failing)?,
             Fault::Partition { side, one_way } => self.partition(&side, one_way),
             Fault::Heal => network::heal(),
             Fault::Weather(usual_ms, late_ms) => {

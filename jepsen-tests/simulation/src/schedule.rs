@@ -86,6 +86,12 @@ pub enum Fault {
     Reads(HostId, Option<SlowReads>),
     /// Reads become slow on every host but the leader of the first shard.
     SlowFollowers(SlowReads),
+    /// One replica of the first shard gets fsyncs of seconds, and then another fails. Each is named by its position
+    /// after the leader, which is 0.
+    SlowFsyncs {
+        slow: usize,
+        failing: usize,
+    },
     /// Each snapshot that the host receives takes so long.
     Copies(HostId, Duration),
     Weather(u64, u64),
@@ -329,7 +335,7 @@ impl Schedule {
     }
 
     /// Two takeovers after faults that leave replicas behind, and one while replicas move. With an even seed the replicas
-    /// read slowly under bulk edits, and with an odd one they have missed a split.
+    /// read slowly under bulk edits, and with an odd one they have missed a split, and in the end one has slow fsyncs.
     pub fn of_takeovers(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 5);
         let (first_hosts, joining, has_bulk) = (3, 4, seed.is_multiple_of(2));
@@ -361,6 +367,11 @@ impl Schedule {
         faults.push((at, Fault::Start(joining)));
         faults.push((at, Fault::Takeover(Takeover { order: Some(NodeOrder::Rebalance), ..moving })));
         let shards = Some(rng.random_range(1..=3));
+        if !has_bulk {
+            let slow = rng.random_range(0..3);
+            faults.push((at, Fault::Copies(joining, Duration::ZERO)));
+            faults.push((at, Fault::SlowFsyncs { slow, failing: slow + rng.random_range(1..3) }));
+        }
         Self {
             load: Load { seed, shards, replicas: 3, callers: 2, hosts: joining, vouches: false, has_bulk },
             first_hosts,

@@ -113,9 +113,9 @@ fn is_found_out(defect: &str, mut seeds: impl Iterator<Item = u64>, more: &[&str
 
 #[cfg(feature = "defects")]
 #[test]
-#[ignore = "slow: schedules until both defects have shown"]
+#[ignore = "slow: schedules until all three defects have shown"]
 fn replicas_that_cannot_take_over_are_found_out() {
-    for (defect, first) in [("ignore-backlog", 2), ("count-empty-replica", 3)] {
+    for (defect, first) in [("ignore-backlog", 2), ("count-empty-replica", 3), ("ignore-slow-disk", 1)] {
         assert!(is_found_out(defect, (first..30).step_by(2), &["--takeovers"], "no takeover"), "{defect}");
     }
 }

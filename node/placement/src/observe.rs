@@ -598,6 +598,10 @@ impl Observed {
         self.latest(node).is_some_and(|report| self.disk_space.is_full(report))
     }
 
+    pub(crate) fn has_slow_disk(&self, node: NodeId) -> bool {
+        self.latest(node).is_some_and(|report| report.disk_slow)
+    }
+
     /// Whether the node's disk has been full for `down-after`. Replicas on their way to it should then go
     /// elsewhere.
     pub fn stays_full(&self, node: NodeId) -> bool {

@@ -33,7 +33,11 @@ pub async fn heartbeat_and_elect(node: Arc<Node>) {
             biased;
             () = node.stop.cancelled() => return,
             _ = heartbeats.tick() => {
-                for group in node.groups.voters().into_iter().filter(|group| group.is_leader()) {
+                let voters = node.groups.voters();
+                if let Some(any) = voters.first() {
+                    any.state.log().probe_disk();
+                }
+                for group in voters.into_iter().filter(|group| group.is_leader()) {
                     group.heartbeat(answers_due).await;
                 }
             }

@@ -236,6 +236,7 @@ fn make_report(node: &Node, counted: &mut Counted) -> wire::NodeReport {
         map_epoch: node.map.get().epoch(),
         disk_free_bytes: node.disk.free_bytes.load(Ordering::Relaxed),
         disk_full: node.disk.full.load(Ordering::Relaxed),
+        disk_slow: node.disk.wal.disk_speed().is_slow,
         disk_reserve_bytes: super::housekeeping::reserve_on_sled(node),
         conversion: node.reports.conversion.lock().clone(),
         purge: node.reports.purge.lock().clone(),
@@ -263,6 +264,7 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
     let id = node.node_id().get();
     let disk_full = node.disk.full.load(Ordering::Relaxed);
     let disk_full_in_seconds = node.disk.trend.lock().seconds_until(node.disk.reserve.bytes());
+    let speed = node.disk.wal.disk_speed();
     let open_files = node.reports.open_files.lock().clone();
     let scrub_overdue_seconds = *node.reports.scrub_overdue_seconds.lock();
     let offset = clock::offset_seconds().round() as i64;
@@ -280,6 +282,7 @@ pub(crate) fn diagnostics(node: &Node) -> NodeDiagnostics {
         engine_cache_bytes: node.config.effective_engine_cache_bytes(),
         disk_full,
         disk_full_in_seconds,
+        slow_fsync_ms: speed.is_slow.then(|| millis(speed.delay)),
         reclaim_blocked: disk_full
             && node.disk.reserve.is_stuck(node.disk.free_bytes.load(Ordering::Relaxed)),
         idempotency: Some(crate::transactions::idempotency::report(node)),

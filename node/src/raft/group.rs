@@ -281,7 +281,9 @@ impl Group {
     /// A leader that is transferring its leadership is silent too, so it steps down after `lease` and takes its turn.
     pub async fn elect_if_silent(&self, lease: Duration, rank_pause: Duration, disk_full: bool) {
         // Only a silent leader makes the lag matter, and most checks end before that.
-        let lags = self.contact.last_heard().elapsed() >= lease && self.lag() > LAG_TARGET;
+        let lags = self.contact.last_heard().elapsed() >= lease
+            && (self.lag() > LAG_TARGET || self.state.log().disk_speed().is_slow);
+        let is_saving_vote = self.state.log().is_saving_vote();
         let (rank, round_trip, is_alone) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -297,6 +299,9 @@ impl Group {
             // Reset the quorum check, so that it starts afresh if this replica leads again.
             self.check_quorum.lock().reset();
             self.state.deaf.send_if_modified(std::mem::take);
+            if is_saving_vote {
+                return self.contact.saves_vote(Instant::now());
+            }
             let membership = metrics.membership_config.membership();
             let voters = || membership.voter_ids();
             // The link to the silent leader does not matter.
@@ -366,13 +371,16 @@ impl Group {
                 suspended
             }
         };
-        let suspended = suspended && !defect::has(Defect::ReadWithoutQuorum);
+        // Raft stands still while it saves its vote for a successor, and requests must not wait for that.
+        let suspended =
+            (suspended || self.state.log().is_saving_vote()) && !defect::has(Defect::ReadWithoutQuorum);
         self.state.deaf.send_if_modified(|current| std::mem::replace(current, suspended) != suspended);
         if suspended {
             return;
         }
         self.renew_lease();
         self.hand_over_if_lagging().await;
+        self.hand_over_if_disk_is_slow().await;
         if let Err(error) = self.raft.trigger().heartbeat().await {
             tracing::debug!(group = %self.group, %error, "failed to send heartbeats");
         }

@@ -1,7 +1,8 @@
 //! Raft's log over the node's shared write-ahead log.
 //!
 //! Votes and entries share one stream, and no reply is sent before its fsync (I3). Votes are awaited, and
-//! appends complete through a callback from the log's writer.
+//! appends complete through a callback from the log's writer. While Raft awaits the log, it neither sends nor answers
+//! heartbeats, so it does not wait for what a crash may safely lose.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -248,8 +249,16 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         };
         // Raft neither grants a vote nor counts its own before this returns (I19).
         self.state.promise.before_vote(record).await;
+        // That its candidate has won adds nothing to a durable vote, and the leader's entries follow it in the log.
+        let is_cast = !self.log.is_saving_vote()
+            && self
+                .log
+                .vote()
+                .is_some_and(|cast| (cast.term, cast.voted_for) == (record.term, record.voted_for));
         self.log.save_vote(record, done);
-        outcome.await?;
+        if !is_cast {
+            outcome.await?;
+        }
         self.state.promise.after_vote(record);
         Ok(())
     }
@@ -316,8 +325,10 @@ impl RaftLogStorage<TypeConfig> for LogStorage {
         // Purged entries are durably applied, because a purge follows a snapshot, which flushes the engine
         // (I2).
         self.state.invariants.check(|at| at.purge(through.index));
+        // After a received snapshot, only this record shows that the replica has what it is about to acknowledge (I1).
+        let may_be_lost = self.log.has_synced(through.index);
         let (done, outcome) = durable();
         self.log.purge(parts(&through), done);
-        outcome.await
+        if may_be_lost { Ok(()) } else { outcome.await }
     }
 }

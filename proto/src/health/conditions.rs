@@ -106,6 +106,7 @@ kinds! {
     DISK_FULL "disk_full" "disks";
     WRITES_BLOCKED "writes_blocked" "disks";
     DISK_FILLING "disk_filling" "disks";
+    DISK_SLOW "disk_slow" "disks";
     SPLIT_LACKS_ROOM "split_lacks_room" "disks";
 
     QUOTA_FULL "quota_full" "quotas";

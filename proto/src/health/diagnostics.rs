@@ -113,6 +113,10 @@ pub struct NodeDiagnostics {
     /// Whether its disk is too full to free the space of deleted data.
     #[serde(default)]
     pub reclaim_blocked: bool,
+    /// Present while its disk is slow: about how long an fsync takes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = u64, required = false))]
+    pub slow_fsync_ms: Option<u64>,
     pub tls: Exposure,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = IdempotencyKeys, required = false))]

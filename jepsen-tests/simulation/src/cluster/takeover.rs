@@ -26,6 +26,12 @@ const OUTAGE_MAX: Duration = Duration::from_secs(10);
 /// No promise can allow for a fault that is younger than this: nodes need two seconds to be suspected, or a little more to
 /// count as behind, and their reports take one more.
 const NOTICE_NS: u64 = 4_000_000_000;
+/// Each fsync of a slow disk takes up to this many milliseconds.
+const SLOW_FSYNC_MS: u64 = 3000;
+/// A disk counts as slow only after several fsyncs.
+const SLOW_NOTICE_NS: u64 = 12_000_000_000;
+/// Every shard must serve again within this, although its quorum needs a slow disk.
+const SLOW_OUTAGE_MAX: Duration = Duration::from_secs(60);
 
 /// Asks the hosts in turn until `doctor` would say that any node may fail.
 async fn promise(hosts: usize) -> (Arc<ClusterMap>, ClusterDetails) {
@@ -43,7 +49,7 @@ async fn promise(hosts: usize) -> (Arc<ClusterMap>, ClusterDetails) {
 }
 
 /// Returns the shards in which no write and read have succeeded in time.
-async fn unserved(client: Client, map: Arc<ClusterMap>) -> Vec<u32> {
+async fn unserved(client: Client, map: Arc<ClusterMap>, limit: Duration) -> Vec<u32> {
     let mut ids = BTreeMap::new();
     for id in (0..u16::MAX).map(|number| format!("probe-{number}")) {
         if ids.len() == map.shards().len() {
@@ -59,7 +65,7 @@ async fn unserved(client: Client, map: Arc<ClusterMap>) -> Vec<u32> {
                 sleep(PAUSE).await;
             }
         };
-        async move { timeout(OUTAGE_MAX, Box::pin(served)).await.err().map(|_| shard) }
+        async move { timeout(limit, Box::pin(served)).await.err().map(|_| shard) }
     });
     join_all(probes).await.into_iter().flatten().collect()
 }
@@ -79,6 +85,31 @@ impl Cluster {
             .for_each(|host| host.set_reads(Some(slow)));
         self.last_fault_ns = system::now_ns();
         Ok(())
+    }
+
+    /// Tries the promise, if `doctor` makes one. Then the host fails in any case, and the shards must still serve.
+    pub(super) fn fail_beside_slow_disk(&mut self, slow: usize, failing: usize) -> anyhow::Result<()> {
+        let (map, status) = self.wait(promise(self.schedule.load.hosts))?;
+        let replicas = map.shards().first().into_iter().flat_map(|shard| &shard.replicas);
+        let mut hosts: Vec<HostId> =
+            replicas.filter_map(|replica| network::host_at(&map.node(NodeId(replica.node))?.addr)).collect();
+        hosts.sort_by_key(|&host| Some(host) != leader(&map, &status));
+        let at =
+            |position| hosts.iter().copied().cycle().nth(position).context("the first shard has no replica");
+        let (slow, failing) = (at(slow)?, at(failing)?);
+        self.suffer(Fault::Disk(slow, SLOW_FSYNC_MS))?;
+        self.tick_until(SLOW_NOTICE_NS, |_| false)?;
+        let (delay, patience) = (Duration::ZERO, Duration::from_secs(1));
+        self.try_takeover(Takeover { host: Some(failing), is_silent: false, order: None, delay, patience })?;
+        self.suffer(Fault::Kill(failing, 0))?;
+        let client = self.shared.client.get().context("no client")?.clone();
+        let shards = self.wait(unserved(client, map, SLOW_OUTAGE_MAX))?;
+        if !shards.is_empty() {
+            self.violations
+                .push(format!("shards {shards:?} stopped without h{failing}, as h{slow} has a slow disk"));
+        }
+        self.suffer(Fault::Disk(slow, 1))?;
+        self.suffer(Fault::Start(failing))
     }
 
     /// Does nothing if `doctor` makes no promise in time.
@@ -101,7 +132,7 @@ impl Cluster {
         self.suffer(if is_silent { Fault::CutPower(host, 0) } else { Fault::Kill(host, 0) })?;
         let killed_ns = system::now_ns();
         let client = self.shared.client.get().context("no client")?.clone();
-        let shards = self.wait(unserved(client, map))?;
+        let shards = self.wait(unserved(client, map, OUTAGE_MAX))?;
         let outage_ms = (system::now_ns() - killed_ns) / 1_000_000;
         trace::event(format_args!("without h{host}, during {during:?}, the outage lasted {outage_ms} ms"));
         if !shards.is_empty() {

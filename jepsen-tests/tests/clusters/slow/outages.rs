@@ -5,6 +5,7 @@ pub mod lost_quorum;
 pub mod node_kills;
 pub mod recovery;
 pub mod relay;
+pub mod slow_disk;
 pub mod slow_links;
 pub mod unavailable;
 pub mod unconfirmed;

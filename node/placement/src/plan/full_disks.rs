@@ -34,7 +34,7 @@ pub(super) fn transfers(map: &wire::ClusterMap, observed: &Observed) -> Vec<Step
 }
 
 /// Picks the voter to take over from a full node. Among those that have disk space and are caught up, it is
-/// the one in the best leader zone whose node leads the fewest groups. Returns `None` if they do not form a quorum:
+/// the one with a fast disk in the best leader zone whose node leads the fewest groups. Returns `None` if they do not form a quorum:
 /// no leader could commit a write then, and a full one at least refuses it at once.
 fn successor<'a>(
     map: &wire::ClusterMap,
@@ -61,6 +61,7 @@ fn successor<'a>(
     let is_quorum = able.clone().count() * 2 > voters.count();
     able.filter(|_| is_quorum).min_by_key(|replica| {
         let rank = leader_zones::rank(map, observed, NodeId(replica.node));
-        (rank, led.get(&replica.node).copied().unwrap_or_default(), replica.node)
+        let is_slow = observed.has_slow_disk(NodeId(replica.node));
+        (is_slow, rank, led.get(&replica.node).copied().unwrap_or_default(), replica.node)
     })
 }

@@ -28,7 +28,9 @@ pub fn unfit(map: &wire::ClusterMap, observed: &Observed) -> BTreeSet<(GroupId, 
         let Some((leader, led)) = observed.leading(group) else { continue };
         let followers = info.replicas.iter().filter(|replica| replica.node != leader.get());
         let followers = followers.filter(|replica| {
-            observed.is_voter_behind(replica) || (has_zones && !is_fit(group, replica, led, observed))
+            observed.is_voter_behind(replica)
+                || observed.has_slow_disk(NodeId(replica.node))
+                || (has_zones && !is_fit(group, replica, led, observed))
         });
         unfit.extend(followers.map(|replica| (group, NodeId(replica.node))));
     }

@@ -1,5 +1,6 @@
 //! Membership changes and leadership transfers.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ use crate::raft::types::{Member, TypeConfig, Vote, log_id};
 
 /// How many bytes a learner may lag behind and still become a voter. Writes have to wait for a lagging voter if the quorum needs it.
 const CAUGHT_UP_BYTES_MAX: u64 = 4 << 20;
+/// A disk must be this many times as fast as another to be the better place for a leader.
+const FASTER_BY: u32 = 4;
 /// The prefix of messages which say that a new replica is still catching up.
 const CATCHING_UP: &str = "catching up: ";
 
@@ -92,7 +95,7 @@ impl Group {
         }
         if !wanted.contains(&self.replica.get()) {
             let successor =
-                self.best_follower_of(|voter| wanted.contains(&voter) && current.contains(&voter));
+                self.best_follower_of(|voter, _| wanted.contains(&voter) && current.contains(&voter));
             let Some(successor) = successor else {
                 // Only new replicas will remain. Make them voters first, so that one of them can take over.
                 let both: BTreeSet<u64> = wanted.into_iter().chain([self.replica.get()]).collect();
@@ -259,9 +262,29 @@ impl Group {
         }
     }
 
-    /// The best next leader: of the other intact voters that keep up, or else of all, the one with the longest log.
+    /// Passes the leadership from a slow disk to a much faster one. Among equally slow disks it stays where it is.
+    pub(super) async fn hand_over_if_disk_is_slow(&self) {
+        let (disk, followers) = (self.state.log().disk_speed(), &self.state.followers);
+        // A new leader may have taken over to remove the faster replica. Its first commit takes up to two flushes.
+        if !disk.is_slow || self.led_for() < Some(disk.delay * 4) || self.reconfiguring.try_lock().is_err() {
+            return;
+        }
+        let is_faster =
+            |to| followers.keeps_up(to) == Some(true) && followers.disk_delay(to) * FASTER_BY < disk.delay;
+        // A follower whose disk is full looks fast, because it stores nothing.
+        let applied = self.state.applied();
+        let successor =
+            self.best_follower_of(|voter, matched| matched >= applied && is_faster(ReplicaId(voter)));
+        if let Some(to) = successor.filter(|_| !self.is_transferring(self.view().term))
+            && self.hand_over(to).await.is_ok()
+        {
+            tracing::warn!(group = %self.group, %to, delay = ?disk.delay, "handing over to a replica with a faster disk");
+        }
+    }
+
+    /// The best next leader among the other intact voters: one that keeps up, with the longest log, and then the fastest disk.
     pub fn best_follower(&self) -> Option<ReplicaId> {
-        self.best_follower_of(|_| true)
+        self.best_follower_of(|_, _| true)
     }
 
     /// A voter that has the whole log, an intact one if possible. Otherwise it is chosen at random, so that witnesses
@@ -277,16 +300,20 @@ impl Group {
         current.map(ReplicaId).min_by_key(|&voter| (self.state.is_damaged(voter), rand::random::<u32>()))
     }
 
-    fn best_follower_of(&self, may_lead: impl Fn(u64) -> bool) -> Option<ReplicaId> {
+    /// `may_lead` gets each voter, and the last index that it has acknowledged.
+    fn best_follower_of(&self, may_lead: impl Fn(u64, u64) -> bool) -> Option<ReplicaId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let replication = metrics.replication.as_ref()?;
         let voters = metrics.membership_config.membership().voter_ids();
         voters
-            .filter(|&voter| voter != self.replica.get() && may_lead(voter))
-            .filter(|&voter| !self.state.is_damaged(ReplicaId(voter)))
+            .filter(|&voter| voter != self.replica.get() && !self.state.is_damaged(ReplicaId(voter)))
             .filter_map(|voter| Some((replication.get(&voter)?.as_ref()?.index, ReplicaId(voter))))
-            .max_by_key(|&(index, voter)| (self.state.followers.keeps_up(voter) == Some(true), index, voter))
+            .filter(|&(index, voter)| may_lead(voter.get(), index))
+            .max_by_key(|&(index, voter)| {
+                let followers = &self.state.followers;
+                (followers.keeps_up(voter) == Some(true), index, Reverse(followers.disk_delay(voter)), voter)
+            })
             .map(|(_, voter)| voter)
     }
 }

@@ -95,6 +95,10 @@ impl Group {
                     Err(error) => refused(error),
                 }
             }
+            // A vote that is on its way to the disk may still elect its candidate, whom a new term would depose.
+            Body::PreVote(_) if self.contact.is_voting() || self.state.log().is_saving_vote() => {
+                refused("a vote is being saved")
+            }
             Body::PreVote(request) => match self.raft.pre_vote(vote_request(&request)).await {
                 Ok(mut response) => {
                     let asked = vote_request(&request);
@@ -203,6 +207,7 @@ impl Group {
         };
         Body::AppendReply(wire::AppendReply {
             lag_ms: borough_proto::text::units::millis_u32(lag),
+            disk_delay_ms: borough_proto::text::units::millis_u32(self.state.log().disk_speed().delay),
             kind: kind.into(),
             matching: None,
             vote: vote.as_ref().map(vote_to_wire),

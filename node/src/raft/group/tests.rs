@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use borough_proto::wire::{self, raft_frame::Body};
 use borough_proto::{NodeId, ReplicaId};
+use openraft::storage::RaftLogStorage as _;
+use tokio::time::Instant;
 
 use super::{Group, ProposeError};
+use crate::raft::log_storage::LogStorage;
 use crate::raft::proposal;
 use crate::raft::tests::growth::until;
 use crate::raft::tests::quorum::{Five, LEADER};
 use crate::raft::tests::runtime;
+use crate::raft::types::{Vote, log_id};
 
 /// How long to wait for something that must not happen.
 const QUIET_PERIOD: Duration = Duration::from_millis(300);
@@ -295,7 +299,7 @@ fn a_follower_that_lags_is_the_last_choice_as_leader() {
         let tell = |quick: Option<u64>| {
             for voter in 2..=5 {
                 let lag = if Some(voter) == quick { Duration::ZERO } else { Duration::from_secs(60) };
-                group.state.followers.record(ReplicaId(voter), lag);
+                group.state.followers.record(ReplicaId(voter), lag, Duration::ZERO);
             }
         };
         tell(Some(3));
@@ -305,6 +309,68 @@ fn a_follower_that_lags_is_the_last_choice_as_leader() {
         assert_eq!((group.best_follower(), group.all_followers_lag()), (Some(ReplicaId(5)), true));
         assert!(group.reconfigure(&members(2..=5)).await.unwrap_err().reason.contains("has not applied"));
         drop(group);
+        five.stop().await;
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_makes_way_for_a_faster_one() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until("all have the log", async || group.applied().is_some() && group.is_followed()).await;
+        let (term, minute) = (group.view().term, Duration::from_secs(60));
+        let tell = |fast: Option<u64>| {
+            for voter in 2..=5 {
+                let delay = if Some(voter) == fast { Duration::ZERO } else { minute };
+                group.state.followers.record(ReplicaId(voter), Duration::ZERO, delay);
+            }
+        };
+        tell(Some(3));
+        assert_eq!(group.best_follower(), Some(ReplicaId(3)));
+
+        five.hang_disk();
+        // Only a vote for another term or candidate waits for the disk.
+        let mut log = LogStorage::new(Arc::clone(&group.state));
+        log.save_vote(&Vote::new_committed(term, LEADER)).await.unwrap();
+        until("the disk counts as slow", async || group.state.log().disk_speed().is_slow).await;
+        group.contact.leads(Instant::now().checked_sub(minute).unwrap());
+        tell(None);
+        group.hand_over_if_disk_is_slow().await;
+        assert!(!group.is_transferring(term), "the others are no faster");
+        tell(Some(3));
+        group.hand_over_if_disk_is_slow().await;
+        until("the fast replica leads", async || five.group(3).is_leader()).await;
+
+        until("the old leader saves its vote", async || group.state.log().is_saving_vote()).await;
+        group.heartbeat(u32::MAX).await;
+        let written = group.propose(proposal(&wire::Command::default())).await;
+        assert!(matches!(written, Err(ProposeError::NotLeader { .. })));
+        let vote = Some(wire::Vote { term: term + 2, voted_for: 5, committed: false });
+        let body = Some(Body::PreVote(wire::VoteRequest { vote, ..Default::default() }));
+        let reply = group.handle(wire::RaftFrame { body, ..Default::default() }).await;
+        assert_eq!(reply, Body::Refused("a vote is being saved".to_owned()));
+        drop((group, log));
+        five.stop().await;
+    });
+}
+
+#[test]
+fn a_purge_waits_for_the_disk_only_if_it_stands_for_entries_that_the_log_lacks() {
+    runtime().block_on(async {
+        let five = Five::start().await;
+        let group = five.group(LEADER);
+        until("the log is applied", async || group.applied() == group.state.log().last()).await;
+        let (term, last) = group.state.log().last().unwrap();
+        until("the log is synced", async || group.state.log().has_synced(last)).await;
+        group.raft.shutdown().await.unwrap();
+        five.hang_disk();
+
+        let (mut log, received) = (LogStorage::new(Arc::clone(&group.state)), log_id(term, last + 5000));
+        group.state.invariants.check(|at| at.install_snapshot(Some(received)));
+        log.purge(log_id(term, last)).await.unwrap();
+        assert!(tokio::time::timeout(QUIET_PERIOD, log.purge(received)).await.is_err());
+        drop((group, log));
         five.stop().await;
     });
 }

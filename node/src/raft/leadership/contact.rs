@@ -6,6 +6,9 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+/// How long a candidate waits for a voter to save its vote.
+pub const VOTE_MAX: Duration = Duration::from_secs(30);
+
 /// A replica's recent contact with leaders and candidates.
 #[derive(Debug)]
 pub struct Contact(Mutex<Times>);
@@ -20,6 +23,8 @@ struct Times {
     elected: Instant,
     /// A random addition to the wait before this replica repeats its election.
     jitter: Duration,
+    /// When its latest vote was first seen on its way to the disk. `None` once a leader is heard or an election starts.
+    saving_since: Option<Instant>,
     /// The value of `heard` when the last silence was reported.
     reported: Option<Instant>,
     /// The number of vote requests being handled.
@@ -45,6 +50,7 @@ impl Contact {
             heard: now,
             elected: now,
             jitter: Duration::ZERO,
+            saving_since: None,
             reported: None,
             voting: 0,
             leading: None,
@@ -53,7 +59,8 @@ impl Contact {
 
     /// Records that a leader's message was accepted.
     pub fn heard(&self, now: Instant) {
-        self.0.lock().heard = now;
+        let mut times = self.0.lock();
+        (times.heard, times.saving_since) = (now, None);
     }
 
     /// Whether it has neither heard a leader nor taken part in an election since it was opened.
@@ -83,7 +90,7 @@ impl Contact {
     /// Records that this replica is the leader.
     pub fn leads(&self, now: Instant) {
         let mut times = self.0.lock();
-        times.heard = now;
+        (times.heard, times.saving_since) = (now, None);
         times.leading.get_or_insert(now);
     }
 
@@ -103,19 +110,34 @@ impl Contact {
         Voting(self)
     }
 
+    /// Whether a vote request is being handled.
+    pub fn is_voting(&self) -> bool {
+        self.0.lock().voting > 0
+    }
+
+    /// Records that a vote, for itself or another, is still on its way to the disk.
+    pub fn saves_vote(&self, now: Instant) {
+        let mut times = self.0.lock();
+        times.elected = now;
+        times.saving_since.get_or_insert(now);
+    }
+
     /// Whether to start an election now; if so, records it as started. Rank 0 is due `lease` after the last
     /// message from a leader, and each further rank one `pause` later. A replica that is voting or has just
     /// voted gives that candidate time to win. Otherwise candidates would keep disrupting each other whenever
     /// a vote takes longer than `pause`. A repeat waits up to two more pauses at random, because candidates that
-    /// happen to start together, as after a restart, would otherwise split the vote for ever.
+    /// happen to start together, as after a restart, would otherwise split the vote for ever. It also backs off by twice
+    /// the time that its own vote took to save: the other disks may be as slow, and in the middle of a flush.
     pub fn is_due(&self, now: Instant, lease: Duration, pause: Duration, rank: u32) -> bool {
         let mut times = self.0.lock();
         let due = times.heard + lease + pause.saturating_mul(rank);
-        let repeat = times.elected + (lease / 2).max(pause * 2) + times.jitter;
+        let saved_in = times.saving_since.map(|since| times.elected.saturating_duration_since(since));
+        let back_off = (saved_in.unwrap_or_default() * 2).min(VOTE_MAX);
+        let repeat = times.elected + (lease / 2).max(pause * 2) + back_off + times.jitter;
         if times.voting > 0 || now < due || now < repeat {
             return false;
         }
-        times.elected = now;
+        (times.elected, times.saving_since) = (now, None);
         times.jitter = (pause * 2).mul_f64(rand::random());
         true
     }
@@ -220,6 +242,22 @@ mod tests {
         // A refused vote delays nothing once the reply is sent.
         drop(contact.asked());
         assert!(contact.is_due(at(2840), LEASE, PAUSE, 0));
+    }
+
+    #[test]
+    fn a_slow_vote_delays_only_the_election_that_follows_it() {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let [candidate, follower] = [(); 2].map(|()| Contact::new(start));
+        for contact in [&candidate, &follower] {
+            contact.saves_vote(at(1000));
+            contact.saves_vote(at(4000));
+        }
+        assert!(!candidate.is_due(at(10_499), LEASE, PAUSE, 0));
+        assert!(candidate.is_due(at(10_500), LEASE, PAUSE, 0));
+        assert!(candidate.is_due(at(11_240), LEASE, PAUSE, 0), "its pre-vote has failed");
+        follower.heard(at(4100));
+        assert!(follower.is_due(at(5100), LEASE, PAUSE, 0));
     }
 
     #[test]

@@ -103,33 +103,45 @@ impl Meter {
     }
 }
 
-/// The lag that each follower last reported to this leader, and when.
+/// What each follower last reported to this leader.
 #[derive(Debug, Default)]
-pub(crate) struct Followers(Mutex<BTreeMap<ReplicaId, (Instant, Duration)>>);
+pub(crate) struct Followers(Mutex<BTreeMap<ReplicaId, Told>>);
+
+#[derive(Debug, Clone, Copy)]
+struct Told {
+    at: Instant,
+    lag: Duration,
+    disk_delay: Duration,
+}
 
 impl Followers {
-    pub fn record(&self, follower: ReplicaId, lag: Duration) {
-        let (mut told, now) = (self.0.lock(), Instant::now());
-        if told.insert(follower, (now, lag)).is_none() {
-            told.retain(|_, (at, _)| now.saturating_duration_since(*at) < SILENCE_MAX);
+    pub fn record(&self, follower: ReplicaId, lag: Duration, disk_delay: Duration) {
+        let (mut all, now) = (self.0.lock(), Instant::now());
+        if all.insert(follower, Told { at: now, lag, disk_delay }).is_none() {
+            all.retain(|_, told| now.saturating_duration_since(told.at) < SILENCE_MAX);
         }
     }
 
     /// Whether the follower's lag is within [`LAG_TARGET`]. `None` if it is dead.
     pub fn keeps_up(&self, follower: ReplicaId) -> Option<bool> {
-        let (at, lag) = *self.0.lock().get(&follower)?;
-        (at.elapsed() < SILENCE_MAX).then_some(lag <= LAG_TARGET)
+        let told = *self.0.lock().get(&follower)?;
+        (told.at.elapsed() < SILENCE_MAX).then_some(told.lag <= LAG_TARGET)
+    }
+
+    /// How long the follower's slow flushes take. Zero if it has had none lately.
+    pub fn disk_delay(&self, follower: ReplicaId) -> Duration {
+        self.0.lock().get(&follower).map_or(Duration::ZERO, |told| told.disk_delay)
     }
 
     /// Whether some followers that `count` are alive, and none of those keeps up.
     pub fn all_lag(&self, count: impl Fn(ReplicaId) -> bool) -> bool {
-        let told = self.0.lock();
+        let all = self.0.lock();
         // Every write asks, so the usual case reads no clock.
-        if told.values().all(|&(_, lag)| lag <= LAG_TARGET) {
+        if all.values().all(|told| told.lag <= LAG_TARGET) {
             return false;
         }
-        let live = told.iter().filter(|&(&follower, (at, _))| at.elapsed() < SILENCE_MAX && count(follower));
-        live.map(|(_, &(_, lag))| lag).min().is_some_and(|least| least > LAG_TARGET)
+        let live = all.iter().filter(|&(&follower, told)| told.at.elapsed() < SILENCE_MAX && count(follower));
+        live.map(|(_, told)| told.lag).min().is_some_and(|least| least > LAG_TARGET)
     }
 }
 
@@ -200,13 +212,13 @@ mod tests {
     async fn writes_wait_only_while_all_live_followers_lag() {
         let (followers, [first, second]) = (Followers::default(), [1, 2].map(ReplicaId));
         assert!(!followers.all_lag(|_| true));
-        followers.record(first, LAG_MAX);
-        followers.record(second, Duration::ZERO);
+        followers.record(first, LAG_MAX, Duration::ZERO);
+        followers.record(second, Duration::ZERO, Duration::ZERO);
         assert!(!followers.all_lag(|_| true));
         assert!(followers.all_lag(|follower| follower != second), "a learner cannot take over");
         tokio::time::advance(SILENCE_MAX).await;
         assert!(!followers.all_lag(|_| true), "both are dead");
-        followers.record(first, LAG_MAX);
+        followers.record(first, LAG_MAX, Duration::ZERO);
         assert!(followers.all_lag(|_| true));
         assert_eq!([first, second].map(|follower| followers.keeps_up(follower)), [Some(false), None]);
     }

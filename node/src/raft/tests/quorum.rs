@@ -254,6 +254,11 @@ impl Five {
         }
     }
 
+    /// From now on no flush of the first leader ends.
+    pub fn hang_disk(&self) {
+        self.disk.hold(true);
+    }
+
     pub fn cut_off(&self, voter: u64) {
         self.gated.cut_off.lock().insert(voter);
     }

@@ -31,6 +31,7 @@ use wire::raft_frame::Body;
 use super::peers::{Peers, STALL};
 use super::pipeline::{self, Append, Follower, Response};
 use super::validate;
+use crate::raft::leadership::contact::VOTE_MAX;
 use crate::raft::snapshot::{MOVED_BYTES, SendError, SnapshotSender};
 use crate::raft::state_machine::{ReplicaState, SnapshotData};
 use crate::raft::types::{
@@ -40,6 +41,8 @@ use crate::raft::types::{
 
 /// The delay between attempts to send a snapshot.
 const SNAPSHOT_PAUSE: Duration = Duration::from_secs(1);
+/// How many appends a follower with a slow disk gets during one flush. With one, it would fall ever further behind.
+const APPENDS_PER_SLOW_FLUSH: u32 = 16;
 
 /// The leader's term and the highest index that a follower has acknowledged in it.
 type HighWaterMark = Arc<Mutex<Option<(u64, u64)>>>;
@@ -210,9 +213,9 @@ impl Network {
     async fn ask_vote(
         &self,
         body: Body,
-        option: &RPCOption,
+        timeout: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.call(body, option.soft_ttl()).await? {
+        match self.call(body, timeout).await? {
             Body::VoteReply(reply) => Ok(VoteResponse {
                 vote: vote_from_wire(&reply.vote.unwrap_or_default()),
                 vote_granted: reply.granted,
@@ -293,12 +296,17 @@ impl Follower for Network {
         let term = rpc.vote.leader_id.term;
         // Read before sending: replies can overtake each other, so a later acknowledgement proves nothing.
         let acknowledged = *self.acknowledged.lock();
-        match self.call(Body::Append(request), self.append_timeout).await? {
+        // Entries wait for the running flush and for their own.
+        let flushes =
+            if self.for_heartbeats { Duration::ZERO } else { self.state.followers.disk_delay(self.to) * 2 };
+        match self.call(Body::Append(request), self.append_timeout + flushes).await? {
             Body::AppendReply(reply) => {
                 use wire::append_reply::Kind;
                 validate::append_reply(&reply, rpc.prev_log_id, sent_entries)
                     .map_err(|reason| RPCError::Unreachable(unreachable(&AnyError::error(reason))))?;
-                self.state.followers.record(self.to, Duration::from_millis(reply.lag_ms.into()));
+                let [lag, disk_delay] =
+                    [reply.lag_ms, reply.disk_delay_ms].map(|ms| Duration::from_millis(ms.into()));
+                self.state.followers.record(self.to, lag, disk_delay);
                 if reply.damaged {
                     self.state.record_damaged_peer(self.to);
                 }
@@ -344,8 +352,10 @@ impl Follower for Network {
     }
 
     fn spacing(&self) -> Option<Duration> {
+        let delay = self.state.followers.disk_delay(self.to);
+        let for_disk = (!delay.is_zero()).then(|| delay / APPENDS_PER_SLOW_FLUSH);
         // The throttle may send only a part of a new replica's append.
-        self.peers.round_trips.spacing(self.node).filter(|_| !self.is_new_replica())
+        self.peers.round_trips.spacing(self.node).max(for_disk).filter(|_| !self.is_new_replica())
     }
 
     async fn has_entries_after(&self, last: Option<LogId>) {
@@ -398,7 +408,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Body::Vote(vote_request(&rpc)), &option).await
+        // Raft accepts a late vote for as long as its term lasts.
+        let timeout = if defect::has(Defect::IgnoreSlowDisk) { option.soft_ttl() } else { VOTE_MAX };
+        self.ask_vote(Body::Vote(vote_request(&rpc)), timeout).await
     }
 
     async fn pre_vote(
@@ -406,7 +418,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.ask_vote(Body::PreVote(vote_request(&rpc)), &option).await
+        self.ask_vote(Body::PreVote(vote_request(&rpc)), option.soft_ttl()).await
     }
 
     async fn full_snapshot(

@@ -1,6 +1,6 @@
 //! Sends a stream of appends to one follower, and returns the replies in order.
 //!
-//! On a slow link, new entries leave while earlier appends are unanswered, so a write takes one round trip however
+//! On a slow link or disk, new entries leave while earlier appends are unanswered, so a write takes one round trip however
 //! closely it follows another. On a fast link, waiting for each reply makes larger batches, which cost less.
 //! While a reply is due, the next request is taken from Raft only once the log has new entries, which saves commit notices.
 

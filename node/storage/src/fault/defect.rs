@@ -128,6 +128,8 @@ pub enum Defect {
     IgnoreBacklog,
     /// A replica that lacks its data counts as able to take over.
     CountEmptyReplica,
+    /// No disk counts as slow, and a candidate waits only briefly for its votes.
+    IgnoreSlowDisk,
 }
 
 #[cfg(feature = "defects")]
@@ -198,6 +200,7 @@ mod chosen {
         ("cache-outlives-snapshot", Defect::CacheOutlivesSnapshot),
         ("ignore-backlog", Defect::IgnoreBacklog),
         ("count-empty-replica", Defect::CountEmptyReplica),
+        ("ignore-slow-disk", Defect::IgnoreSlowDisk),
     ];
 
     static CHOSEN: LazyLock<Option<Defect>> = LazyLock::new(|| {

@@ -20,9 +20,9 @@ use super::recover::{self, Recovered};
 use super::retire::{Outcome, Retirement};
 use super::segment::Segment;
 use super::spare::Spares;
-use super::watchdog::{self, FlushClock};
+use super::timing::{DiskSpeed, FlushClock};
 use super::writer::{Turn, Writer};
-use super::{ReplicaId, WalError};
+use super::{ReplicaId, WalError, watchdog};
 use crate::config::LogConfig;
 use crate::keeper::Keeper;
 
@@ -119,7 +119,7 @@ pub(super) struct Shared {
     /// Segments that may hold live records.
     pub segments: RwLock<HashMap<u64, Arc<Segment>>>,
     pub counters: Counters,
-    pub clock: Arc<FlushClock>,
+    pub clock: FlushClock,
     /// Tells the writer to check all segments.
     pub has_lost_segments: AtomicBool,
     /// The requests to retire files that the writer has not seen yet.
@@ -193,7 +193,10 @@ async fn step(shared: Arc<Shared>, writer: Stepped, pause: WriterPause) {
         if !busy {
             shared.queue.wait_for_submission().await;
         }
+        // The pause stands for the time of a flush.
+        shared.clock.begin();
         tokio::time::sleep(pause()).await;
+        shared.clock.end();
         let mut slot = writer.lock();
         let Some(turn) = slot.as_mut().map(Writer::turn) else { return };
         match turn {
@@ -249,7 +252,7 @@ impl Wal {
             groups: Mutex::new(groups),
             segments: RwLock::new(HashMap::new()),
             counters: Counters::default(),
-            clock: Arc::new(FlushClock::new()),
+            clock: FlushClock::default(),
             has_lost_segments: AtomicBool::new(false),
             retirements: Mutex::default(),
             failed: AtomicBool::new(false),
@@ -343,6 +346,10 @@ impl Wal {
         }
     }
 
+    pub fn disk_speed(&self) -> DiskSpeed {
+        self.inner.shared.clock.speed()
+    }
+
     /// Has the writer restore any segments that were deleted or replaced. Blocks, but does not wait for that.
     pub fn restore_files(&self) {
         self.inner.shared.look_for_lost_segments();
@@ -394,6 +401,31 @@ impl GroupLog {
     /// The vote as last submitted.
     pub fn vote(&self) -> Option<VoteRecord> {
         self.group.view.lock().state.vote
+    }
+
+    /// Whether the log has a vote for another term or candidate that is not durable yet.
+    pub fn is_saving_vote(&self) -> bool {
+        let view = self.group.view.lock();
+        let choice = |vote: VoteRecord| (vote.term, vote.voted_for);
+        view.state.vote.map(choice) != view.durable.state.vote.map(choice)
+    }
+
+    /// Whether the durable records reach `index`.
+    pub fn has_synced(&self, index: u64) -> bool {
+        let durable = &self.group.view.lock().durable;
+        !durable.locs.is_empty() && index < durable.first + durable.locs.len() as u64
+    }
+
+    /// The speed of the node's disk.
+    pub fn disk_speed(&self) -> DiskSpeed {
+        self.inner.shared.clock.speed()
+    }
+
+    /// Flushes an idle log if its disk has had slow flushes lately, to learn whether they last.
+    pub fn probe_disk(&self) {
+        if !self.disk_speed().delay.is_zero() && self.inner.shared.clock.running().is_none() {
+            self.when_durable(Box::new(drop));
+        }
     }
 
     /// Appends records. [`Self::read`] sees them as soon as this returns.

@@ -50,6 +50,7 @@ mod restore;
 mod retire;
 mod segment;
 mod spare;
+mod timing;
 mod watchdog;
 mod writer;
 
@@ -62,5 +63,6 @@ pub use record::{Done, GroupState, Position, Record, SNAPSHOT_BYTES_MAX, VoteRec
 pub use recover::Recovered;
 pub use recover::salvage::{Salvage, SalvagedLog};
 pub use retire::Retirement;
+pub use timing::DiskSpeed;
 
 use borough_proto::ReplicaId;

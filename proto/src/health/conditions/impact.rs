@@ -35,6 +35,7 @@ fn of(id: Id, severity: Severity) -> Impact {
         Id::NODE_DOWN => Impact::Node("is out of service"),
         Id::NODE_STARTING => Impact::Node("is starting"),
         Id::DISK_FULL => Impact::Node("has a full disk"),
+        Id::DISK_SLOW => Impact::Node("has a slow disk"),
         Id::KEYS_REFUSED => Impact::Node("has no room for idempotency keys"),
         Id::REPLICA_DAMAGED => Impact::Node("has a damaged replica"),
         Id::FILES_LOST => match severity {

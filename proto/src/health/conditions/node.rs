@@ -17,7 +17,7 @@ pub fn of_node(node: &NodeDiagnostics, held_bytes: u64) -> Vec<Condition> {
     let (size, cache) = (engine_size(node, held_bytes), engine_cache(node, held_bytes));
     let found =
         [files(node), scrub(node), open_files(node), size, cache, disk(node), link(node), clock(node), keys];
-    found.into_iter().flatten().chain(behind(node)).collect()
+    found.into_iter().flatten().chain(behind(node)).chain(slow_disk(node)).collect()
 }
 
 fn behind(node: &NodeDiagnostics) -> Option<Condition> {
@@ -101,6 +101,15 @@ fn disk(node: &NodeDiagnostics) -> Option<Condition> {
     let hours = node.disk_full_in_seconds?.div_ceil(3600);
     let message = format!("the disk of {subject} will be full within {hours} h");
     (hours <= 24).then(|| Kind::DISK_FILLING.warning(subject, message, ADD_ROOM))
+}
+
+fn slow_disk(node: &NodeDiagnostics) -> Option<Condition> {
+    let (id, ms) = (node.id, node.slow_fsync_ms?);
+    let message =
+        format!("an fsync on node {id} takes about {ms} ms, and so does every write that needs this node");
+    let remedy = "stop no other node; look for programs that use the disk and for an exhausted IOPS quota, \
+                  or replace the node if its disk is failing";
+    Some(Kind::DISK_SLOW.warning(format!("node {id}"), message, remedy))
 }
 
 fn link(node: &NodeDiagnostics) -> Option<Condition> {

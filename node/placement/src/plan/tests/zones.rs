@@ -75,12 +75,13 @@ fn leaders_move_to_the_first_zone_and_stay() {
 }
 
 #[test]
-fn a_dead_lagging_draining_or_full_node_gets_no_leaders() {
+fn a_dead_lagging_draining_slow_or_full_node_gets_no_leaders() {
     let catalog = zoned(&["a", "b", "c"]);
-    let troubles: [fn(&mut wire::NodeReport); 5] = [
+    let troubles: [fn(&mut wire::NodeReport); 6] = [
         lag,
         |report| report.replicas.iter_mut().for_each(|replica| replica.term = 1),
         |report| report.disk_full = true,
+        |report| report.disk_slow = true,
         |report| report.leaving = true,
         |report| report.lost = report.replicas.iter().map(|replica| replica.replica).collect(),
     ];
@@ -96,6 +97,8 @@ fn a_dead_lagging_draining_or_full_node_gets_no_leaders() {
         assert_eq!(targets(&catalog, &observed), expected);
     }
     assert!(!targets(&catalog, &led_by(&catalog, 3, &["a"], lag)).contains(&1), "no other zone is listed");
+    let unzoned = targets(&catalog, &led_by(&catalog, 3, &[], |report| report.disk_slow = true));
+    assert!(!unzoned.contains(&1), "{unzoned:?}");
 }
 
 #[test]

@@ -160,6 +160,7 @@ fn the_status_promises_nothing_that_rests_on_a_troubled_node() {
         (wire::NodeReport { disk_full: true, ..fine() }, "has a full disk"),
         (wire::NodeReport { damaged: vec![witness], lost: vec![3], ..fine() }, "has a damaged replica"),
         (diagnosed(|node| node.ignored_clock_offset_seconds = Some(60)), "has a wrong clock"),
+        (diagnosed(|node| node.slow_fsync_ms = Some(1200)), "has a slow disk"),
         (diagnosed(|node| node.lost_files = Some(LostFiles::default())), "lacks files"),
         (wire::NodeReport { certificate_invalid: true, ..fine() }, "has an expired or revoked certificate"),
         (wire::NodeReport { leaving: true, ..fine() }, "is stopping"),

@@ -300,6 +300,13 @@ async fn troubled_machine(trial: &mut Trial<'_>) -> Result<()> {
         trial.recovers().await?;
     }
 
+    trial.first()?.shim()?.set(Word::SyncDelayMs, 1200)?;
+    // An idle node does not flush.
+    trial.cluster.http().put("/v1/users/slow-disk", &json!({})).expect(201).await?;
+    trial.holds(&[Kind::DISK_SLOW], 1..=1).await?;
+    trial.first()?.shim()?.set(Word::SyncDelayMs, 0)?;
+    trial.recovers().await?;
+
     let lowered = open_files::lower_limit(trial.first()?).await?;
     trial.holds(&[Kind::OPEN_FILES_HIGH], 1..=1).await?;
     lowered.undo(trial.first()?).await?;
