@@ -162,7 +162,7 @@ impl Groups {
             may_have_promised: AtomicBool::new(config.raft.lease_reads),
             peers,
             receiver: SnapshotReceiver::new(config.buffers()),
-            reserve: Arc::new(Reserve::new(config.limits.disk_free_bytes_min)),
+            reserve: Arc::new(Reserve::new(config.limits.disk_free_bytes_min, config.log.segment_bytes)),
             clock: Arc::default(),
             sender: SnapshotSender::new(
                 config.limits.snapshot_bytes_per_second,

@@ -26,8 +26,8 @@ use crate::base::config::LimitsConfig;
 const LOW_BYTES_MAX: u64 = 128 << 20;
 /// How long the meta leader's word on other disks counts. Without that leader, nobody would take it back.
 const TOLD_FOR: Duration = Duration::from_secs(10);
-/// The bytes of entries that a follower accepts below the floor. The log's spare segment has room for them, and for votes.
-const ALLOWANCE_BYTES: u64 = 8 << 20;
+/// The most bytes of entries that a follower accepts below the floor.
+const ALLOWANCE_BYTES_MAX: u64 = 8 << 20;
 /// The reserve grows to at most one part in this many of the volume.
 const VOLUME_PARTS: u64 = 10;
 
@@ -46,7 +46,9 @@ pub(crate) struct Reserve {
     limit: u64,
     /// The free bytes that deleting from the largest shard needs.
     needed: AtomicU64,
-    /// What is left of [`ALLOWANCE_BYTES`].
+    /// The bytes of entries that a follower accepts below the floor. The log's spare segment has room for them, and for votes.
+    whole_allowance: u64,
+    /// What is left of that.
     allowance: AtomicU64,
     /// Whether the last rewrite on a full disk did not fit.
     pub(crate) lacks_room: AtomicBool,
@@ -62,11 +64,13 @@ pub(crate) struct Reserve {
 }
 
 impl Reserve {
-    pub(super) fn new(limit: u64) -> Self {
+    pub(super) fn new(limit: u64, segment_bytes: u64) -> Self {
+        let whole_allowance = ALLOWANCE_BYTES_MAX.min(segment_bytes / 4);
         Self {
             limit,
             needed: AtomicU64::new(0),
-            allowance: AtomicU64::new(ALLOWANCE_BYTES),
+            whole_allowance,
+            allowance: AtomicU64::new(whole_allowance),
             lacks_room: AtomicBool::new(false),
             free: AtomicU64::new(0),
             low: AtomicBool::new(false),
@@ -150,7 +154,7 @@ impl Reserve {
 
     /// Call it while the disk is above the floor.
     pub(crate) fn renew_allowance(&self) {
-        self.allowance.store(ALLOWANCE_BYTES, Ordering::Relaxed);
+        self.allowance.store(self.whole_allowance, Ordering::Relaxed);
     }
 
     /// Whether a follower below the floor accepts `bytes` of entries, which it does only if its group needs it.
@@ -185,7 +189,7 @@ mod tests {
     #[test]
     fn the_reserve_follows_the_largest_shard_within_bounds() {
         let mib = |limit: u64, shard: u64| {
-            let reserve = Reserve::new(limit << 20);
+            let reserve = Reserve::new(limit << 20, 32 << 20);
             reserve.keep(reserve.with_room_for(shard << 20, 100_000 << 20));
             assert_eq!(reserve.level(reserve.bytes() - 1), DiskLevel::Full);
             reserve.bytes() >> 20
@@ -196,17 +200,21 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn below_the_floor_a_follower_accepts_a_limited_amount_if_it_is_needed() {
-        let (reserve, needs, spares) = (Reserve::new(256 << 20), GroupId(1), GroupId(2));
+        let (reserve, needs, spares) = (Reserve::new(256 << 20, 64 << 20), GroupId(1), GroupId(2));
         reserve.hear([(needs, DiskLevel::Exhausted), (spares, DiskLevel::Low)].into());
         assert!(!reserve.allows(spares, 1));
         assert_eq!([5, 5, 3, 1].map(|mib: u64| reserve.allows(needs, mib << 20)), [true, false, true, false]);
         reserve.renew_allowance();
         assert!(reserve.allows(needs, 1));
+        let small = Reserve::new(256 << 20, 1 << 20);
+        small.hear([(needs, DiskLevel::Exhausted)].into());
+        small.renew_allowance();
+        assert_eq!([257, 256].map(|kib: u64| small.allows(needs, kib << 10)), [false, true]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_follower_uses_the_reserve_only_where_that_helps_and_never_the_floor() {
-        let (reserve, shard) = (Reserve::new(256 << 20), GroupId(1));
+        let (reserve, shard) = (Reserve::new(256 << 20, 32 << 20), GroupId(1));
         let follows = |group| [200, 100, 64].map(|mib: u64| reserve.follows(group, || mib << 20));
         assert_eq!(follows(GroupId::META), [true, true, false]);
         assert_eq!(follows(shard), [false; 3], "its leader has a quorum with space");
@@ -217,6 +225,6 @@ mod tests {
         reserve.unswept.store(Arc::new([shard].into()));
         assert_eq!(follows(shard), [true, false, false]);
         assert_eq!([97, 96].map(|mib: u64| reserve.removes_collections(mib << 20)), [true, false]);
-        assert_eq!(Reserve::new(0).level(0), DiskLevel::Free);
+        assert_eq!(Reserve::new(0, 32 << 20).level(0), DiskLevel::Free);
     }
 }
