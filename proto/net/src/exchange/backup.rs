@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use tonic::{Code, Request, Status};
 
 use super::Forwarder;
-use super::leader::{Failure, call_leader};
+use super::leader::{Failure, LastServed};
 
 mod chain;
 mod in_place;
@@ -65,12 +65,13 @@ pub struct BackupClient {
     forwarder: Arc<Forwarder>,
     token: Option<Secret>,
     patience: Duration,
+    meta_node: Arc<LastServed>,
 }
 
 impl BackupClient {
     /// Each call retries for `patience`. A cluster that requires tokens needs a `token` or a certificate, for `admin` or `backup`.
     pub fn new(forwarder: Arc<Forwarder>, token: Option<Secret>, patience: Duration) -> Self {
-        Self { forwarder, token, patience }
+        Self { forwarder, token, patience, meta_node: Arc::default() }
     }
 
     /// The cluster map, including the changes made through this client.
@@ -152,7 +153,10 @@ impl BackupClient {
         let (deadline, hash) = (Instant::now() + self.patience, hashes.map(|(first, _)| first));
         let map = self.map().await?;
         let nodes = |round| self.forwarder.candidates(hash, round);
-        call_leader(deadline, nodes, |node| self.attempt(node, hashes, &call)).await.map_err(|fault| {
+        // The topology remembers the leaders of shards.
+        let unknown = LastServed::default();
+        let last = if hash.is_some() { &unknown } else { &*self.meta_node };
+        last.call(deadline, nodes, |node| self.attempt(node, hashes, &call)).await.map_err(|fault| {
             BackupError::Unavailable(match hash.and_then(|hash| map.shard_of_hash(hash)) {
                 Some(info) => format!("shard {}: {}", info.id, fault.detail),
                 None if fault.code() == FaultCode::NotLeader => format!("meta group: {}", fault.detail),

@@ -2,6 +2,7 @@
 //!
 //! Data requests use `tries` instead, which also tracks whether a write may have been applied (I9).
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use borough_proto::wire::{self, Fault, FaultCode};
@@ -80,6 +81,34 @@ pub async fn call_leader<T, F: Future<Output = Result<T, Failure>>>(
     }
 }
 
+/// The node that served the last call, for a group whose leader the map does not name.
+#[derive(Default)]
+pub(super) struct LastServed(AtomicU64);
+
+impl LastServed {
+    /// [`call_leader`], beginning with that node. Otherwise every call would wait for a silent first replica.
+    pub(super) async fn call<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        deadline: Instant,
+        nodes: impl Fn(u32) -> Vec<NodeId>,
+        mut call: impl FnMut(NodeId) -> F,
+    ) -> Result<T, Fault> {
+        let ordered = |round: u32| {
+            let (mut all, last) = (nodes(round), self.0.load(Ordering::Relaxed));
+            all.sort_by_key(|node| node.get() != last);
+            all
+        };
+        let mut called = 0;
+        let attempt = |node: NodeId| {
+            called = node.get();
+            call(node)
+        };
+        let reply = call_leader(deadline, ordered, attempt).await?;
+        self.0.store(called, Ordering::Relaxed);
+        Ok(reply)
+    }
+}
+
 impl Forwarder {
     /// The [`candidates`] of the shard with `hash` or, without one, of the meta group.
     pub(super) fn candidates(&self, hash: Option<u64>, round: u32) -> Vec<NodeId> {
@@ -113,6 +142,23 @@ mod tests {
         let to = |node| Err(Fault::not_leader(Some(NodeId(node))));
         let replies = vec![to(4), to(1), to(0), to(4), to(3), Ok(())];
         assert_eq!(run(Duration::from_secs(600), replies).await, (Ok(()), vec![1, 4, 2, 3, 1, 3]));
+    }
+
+    #[tokio::test]
+    async fn a_silent_first_replica_delays_only_one_call() {
+        let (served, mut called) = (LastServed::default(), Vec::new());
+        for _ in 0..3 {
+            let call = |node: NodeId| {
+                called.push(node.get());
+                std::future::ready(if node.get() == 1 {
+                    Err(Failure::NoReply(String::new()))
+                } else {
+                    Ok(())
+                })
+            };
+            served.call(Instant::now(), |_| [1, 2, 3].map(NodeId).to_vec(), call).await.unwrap();
+        }
+        assert_eq!(called, [1, 2, 2, 2]);
     }
 
     #[tokio::test]
