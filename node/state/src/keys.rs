@@ -22,6 +22,7 @@ pub(super) const SESSION_PAGE: u8 = b'p';
 pub(super) const SESSION_REPLY: u8 = b'o';
 pub(super) const FILL: u8 = b'l';
 pub(super) const PREPARED: u8 = b't';
+pub(super) const INTENT: u8 = b'I';
 pub(super) const DECISION: u8 = b'k';
 pub(super) const INDEX: u8 = b'n';
 pub(super) const ROW: u8 = b'v';
@@ -107,6 +108,10 @@ pub(super) fn released(claim: &[u8]) -> Bytes {
 
 pub(super) fn transaction(prefix: u8, txn: wire::Txn) -> Bytes {
     pair(prefix, txn.expires_ms, txn.nonce)
+}
+
+pub(super) fn intent(txn: wire::Txn, document: &[u8]) -> Bytes {
+    [&transaction(INTENT, txn)[..], document].concat().into()
 }
 
 /// The prefix of all keys of `id`'s partition, with capacity for `more` bytes.

@@ -17,6 +17,7 @@
 //! | `o` | session, sequence | an outcome too large for its page |
 //! | `l` | fill, slice | last step installed; without a slice, the fill has ended |
 //! | `t` | transaction | a prepare: its locks and the records that it will write |
+//! | `I` | transaction, document key | one of those records, if the prepare is large |
 //! | `k` | transaction | commit or abort record |
 //! | `n` | index | definition and backfill progress |
 //! | `X` | | the deleted collections and indexes that are closed |

@@ -135,7 +135,7 @@ impl<'a> Seed<'a> {
         let has_versions = |key: &&Bytes| {
             matches!(
                 key.first(),
-                Some(&(keys::DOCUMENT | keys::PREPARED | keys::CHANGE | keys::SUBSCRIPTION))
+                Some(&(keys::DOCUMENT | keys::PREPARED | keys::INTENT | keys::CHANGE | keys::SUBSCRIPTION))
             )
         };
         self.replayed.extend(batch.changes.iter().map(|(key, _)| key).filter(has_versions).cloned());

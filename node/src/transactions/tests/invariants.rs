@@ -80,7 +80,7 @@ pub fn nothing_left(cluster: &Arc<Cluster>) -> Result<()> {
     for leader in (0..SHARDS).map(|shard| cluster.leader(shard)) {
         let locks = &leader.machine().locks;
         ensure!(!locks.in_use() && locks.running.lock().is_empty(), "locks remain: {:?}", *locks.table());
-        let left = dump(&leader.storage().space).into_iter().find(|(key, _)| b"dgktvwx".contains(&key[0]));
+        let left = dump(&leader.storage().space).into_iter().find(|(key, _)| b"Idgktvwx".contains(&key[0]));
         ensure!(left.is_none(), "a record remains: {left:?}");
     }
     Ok(())

@@ -206,6 +206,33 @@ fn small_documents_stay_in_their_page_while_it_has_room() {
 }
 
 #[test]
+fn a_large_prepare_stores_no_value_beyond_one_document() {
+    use borough_proto::cluster::format;
+    use borough_proto::wire::step::Kind;
+
+    let txn = wire::Txn { nonce: 1, expires_ms: u64::MAX };
+    let step = |format, kind, ops| {
+        let unit = wire::Unit { ops, ..crate::txn::step_unit(txn, kind) };
+        wire::Command { format, ..command(1, vec![unit]) }
+    };
+    for (format, largest_mib, commit) in
+        [(format::V8, 1, true), (format::V8, 1, false), (format::V7, 3, true)]
+    {
+        let mut shard = Shard::default();
+        let ops = vec![large(1, "a"), large(1, "b"), large(1, "c"), check("absent")];
+        shard.apply(step(format, Kind::Prepare(1), ops));
+        let largest = dump(&shard.view).iter().map(|(_, value)| value.len()).max().unwrap();
+        assert_eq!(largest.div_ceil(1 << 20), largest_mib);
+
+        let entry = crate::txn::Table::load(&shard.view).unwrap().prepared[&txn].entry;
+        let resolve = wire::Resolve { entry, commit };
+        shard.apply(step(format::V8, Kind::Resolve(resolve), Vec::new()));
+        assert_eq!(["a", "b", "c"].map(|id| shard.read(id, 1).is_some()), [commit; 3]);
+        assert!(dump(&shard.view).iter().all(|(key, _)| !b"It".contains(&key[0])));
+    }
+}
+
+#[test]
 fn the_reply_to_a_patch_has_no_copy_of_a_large_document() {
     let mut shard = Shard::default();
     shard.op(1, large(1, "a"));

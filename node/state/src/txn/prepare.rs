@@ -8,12 +8,14 @@ use std::sync::Arc;
 
 use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::StoreError;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::step_reply::State;
 use borough_proto::wire::{self, ChangeKind, Txn};
 use bytes::Bytes;
 use prost::Message;
 
 use super::{Event, Prepared, blocked, in_state, locks_of};
+use crate::apply::bytes_u64;
 use crate::changes::{Change, kind_of};
 use crate::documents::record::Record;
 use crate::documents::size::size_of_record;
@@ -21,6 +23,10 @@ use crate::index::Cascaded;
 use crate::maintenance::time_repair::Repair;
 use crate::revive::Shift;
 use crate::{Apply, View, damaged, keys};
+
+/// Beyond this, a prepare stores its records under keys of their own. The engines copy a value several times whenever
+/// they read, write or compact it (I8). All replicas must agree on this number.
+const INLINE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct PrepareRecord {
@@ -50,6 +56,9 @@ struct Intent {
     /// Set if a restore writes the document. Format 8.
     #[prost(message, optional, tag = "2130")]
     restored: Option<wire::Restored>,
+    /// The size of `record`, if that is stored under a key of its own instead. Format 8.
+    #[prost(uint64, tag = "4")]
+    separate_bytes: u64,
 }
 
 /// How the operations together change each document, unless they leave it deleted. A resolve cannot tell: the document
@@ -77,8 +86,14 @@ fn net_kinds(
 }
 
 impl PrepareRecord {
+    fn record_bytes(&self) -> usize {
+        let size =
+            |intent: &Intent| intent.record.as_ref().map_or(intent.separate_bytes as usize, Bytes::len);
+        self.intents.iter().map(size).sum()
+    }
+
     pub(super) fn into_prepared(self) -> Arc<Prepared> {
-        let bytes = self.intents.iter().filter_map(|intent| intent.record.as_ref()).map(Bytes::len).sum();
+        let bytes = self.record_bytes();
         let locks = self.intents.into_iter().map(|intent| (intent.key.into(), intent.writes)).collect();
         Arc::new(Prepared { txn: self.txn, coordinator: self.coordinator, entry: self.entry, locks, bytes })
     }
@@ -126,14 +141,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
             let record = if writes { self.overlay.get(&key)? } else { None };
             let kind = kinds.get(&key).copied().unwrap_or_default().into();
             let restored = marks.get(&key).cloned();
-            Ok(Intent { key: key.into(), writes, record, kind, restored })
+            Ok(Intent { key: key.into(), writes, record, kind, restored, separate_bytes: 0 })
         };
         let succeeded = step.conflicts.is_empty() && ops.iter().all(wire::OpReply::succeeded);
         let locks = self.unit.add_locks(locks_of(unit));
         let intents = succeeded.then(|| locks.into_iter().map(intent).collect::<Result<_, StoreError>>());
         self.end_unit(before, false);
         if let Some(intents) = intents {
-            let record = PrepareRecord { txn, coordinator, entry: self.entry.index, intents: intents? };
+            let mut record = PrepareRecord { txn, coordinator, entry: self.entry.index, intents: intents? };
+            if self.separates_records(record.record_bytes()) {
+                for intent in &mut record.intents {
+                    let Some(stored) = intent.record.take() else { continue };
+                    intent.separate_bytes = bytes_u64(stored.len());
+                    self.overlay.put(keys::intent(txn, &intent.key), stored);
+                }
+            }
             self.overlay.put(keys::transaction(keys::PREPARED, txn), record.encode_to_vec().into());
             self.publish(Event::Prepared(record.into_prepared()));
             step.set_state(State::Prepared);
@@ -163,16 +185,25 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(())
     }
 
+    fn separates_records(&self, bytes: usize) -> bool {
+        bytes > INLINE_BYTES_MAX && self.header.has(Feature::SeparateIntents)
+    }
+
     pub(crate) fn prepared_bytes(&self, txn: Txn) -> usize {
         self.shard.transactions.prepared.get(&txn).map_or(0, |prepared| prepared.bytes)
     }
 
     fn prepare_record(&self, txn: Txn) -> Result<PrepareRecord, StoreError> {
-        // Unlike other values, it can be too large to be counted only after it was read.
+        // Before format 8, it is one value, and too large to be counted only after it was read.
         self.overlay.reserve(2 * self.prepared_bytes(txn))?;
         let bytes = self.overlay.get(&keys::transaction(keys::PREPARED, txn))?;
-        PrepareRecord::decode(bytes.ok_or_else(|| damaged("prepare record", &"not found"))?)
-            .map_err(|error| damaged("prepare record", &error))
+        let missing = || damaged("prepare record", &"not found");
+        let mut record = PrepareRecord::decode(bytes.ok_or_else(missing)?)
+            .map_err(|error| damaged("prepare record", &error))?;
+        for intent in record.intents.iter_mut().filter(|intent| intent.separate_bytes > 0) {
+            intent.record = Some(self.overlay.get(&keys::intent(txn, &intent.key))?.ok_or_else(missing)?);
+        }
+        Ok(record)
     }
 
     /// Applies or discards a prepare. Answers `Pending` if it was resolved before.
@@ -197,6 +228,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.apply_intents(record.intents, repair)?;
         }
         self.overlay.remove(key);
+        if self.separates_records(prepared.bytes) {
+            prepared.locks.keys().for_each(|locked| self.overlay.remove(keys::intent(txn, locked)));
+        }
         self.publish(Event::Resolved(prepared));
         Ok(in_state(if resolve.commit { State::Committed } else { State::Aborted }))
     }

@@ -29,6 +29,8 @@ pub enum Feature {
     NamedCulprits,
     /// A cascade deletes no document whose array also names a target that stays.
     SharedReferrers,
+    /// A large prepare stores each of its documents under a key of its own.
+    SeparateIntents,
 
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
@@ -265,6 +267,7 @@ impl Feature {
             | Self::NamedErasures
             | Self::RestoredEvents
             | Self::SharedReferrers
+            | Self::SeparateIntents
             | Self::RuleChanges
             | Self::CatalogBatches
             | Self::CollectionNullRows => V8,
