@@ -120,23 +120,38 @@ pub async fn refused_caller(http: &Http) -> Result<String> {
     anyhow::bail!("the caller was never refused")
 }
 
-/// One write of each kind under keys that start with `prefix`. Returns the ETags.
+/// One write of each kind under keys that start with `prefix`. Returns the ids and ETags: a generated id may get
+/// the same ETag in another shard.
 async fn write_all(client: &Client, prefix: &str) -> Vec<Result<String, Error>> {
     let (orders, key) = (client.collection::<Value>("orders"), |kind: &str| format!("{prefix}-{kind}"));
     let (id, document) = (prefix, json!({"n": 0}));
     let batch = orders.batch_write().add(id, "n", 1).idempotency_key(key("batch"));
     let transaction = client.transact().add(("orders", id), "n", 1).put(("users", id), &document);
     let partition = client.partition(id).transact().add("orders", "n", 1);
-    let etags = [
-        orders.put(id, &document).idempotency_key(key("put")).await.map(|done| done.etag),
-        orders.patch(id, &json!({"m": 1})).idempotency_key(key("patch")).await.map(|done| done.etag),
-        orders.add(id, "n", 1).idempotency_key(key("add")).await.map(|done| done.etag),
-        orders.create(&document).idempotency_key(key("create")).await.map(|done| done.etag),
-        batch.await.and_then(|mut items| items.remove(0)).map(|done| done.etag),
-        transaction.idempotency_key(key("transact")).commit().await.map(|mut done| done.remove(0).etag),
-        partition.idempotency_key(key("partition")).commit().await.map(|mut done| done.remove(0).etag),
+    let results = [
+        orders.put(id, &document).idempotency_key(key("put")).await.map(|done| (done.id, done.etag)),
+        orders
+            .patch(id, &json!({"m": 1}))
+            .idempotency_key(key("patch"))
+            .await
+            .map(|done| (done.id, done.etag)),
+        orders.add(id, "n", 1).idempotency_key(key("add")).await.map(|done| (done.id, done.etag)),
+        orders.create(&document).idempotency_key(key("create")).await.map(|done| (done.id, done.etag)),
+        batch.await.and_then(|mut items| items.remove(0)).map(|done| (done.id, done.etag)),
+        transaction
+            .idempotency_key(key("transact"))
+            .commit()
+            .await
+            .map(|mut done| done.remove(0))
+            .map(|done| (done.id, done.etag)),
+        partition
+            .idempotency_key(key("partition"))
+            .commit()
+            .await
+            .map(|mut done| done.remove(0))
+            .map(|done| (done.id, done.etag)),
     ];
-    etags.into_iter().map(|etag| etag.map(|etag| etag.as_str().to_owned())).collect()
+    results.into_iter().map(|done| done.map(|(id, etag)| format!("{id} {}", etag.as_str()))).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
