@@ -20,4 +20,4 @@ jobs:
       - uses: EmbarkStudios/cargo-deny-action@v2
         # Its container has no bash for the compiler wrapper.
         env: {RUSTC_WRAPPER: ""}
-        with: {command: check advisories, rust-version: 1.95.0}
+        with: {command: check advisories, rust-version: 1.100.1}

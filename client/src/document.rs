@@ -181,7 +181,7 @@ impl RawDoc {
 
 /// Reads `Borough-Expires`: a time in RFC 3339.
 pub(crate) fn parse_time(text: &str) -> Option<SystemTime> {
-    text.parse::<jiff::Timestamp>().ok().map(SystemTime::from)
+    text.parse::<jiff::Timestamp>().ok()?.try_into().ok()
 }
 
 #[cfg(test)]

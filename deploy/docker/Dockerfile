@@ -5,9 +5,9 @@
 # With `--sbom=true`, also list the crates in Cargo.lock.
 ARG BUILDKIT_SBOM_SCAN_CONTEXT=true
 
-FROM rust:1.95.0-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 # Use the image's toolchain instead of downloading the one in rust-toolchain.toml. Keep it equal to the tag above.
-ENV RUSTUP_TOOLCHAIN=1.95.0
+ENV RUSTUP_TOOLCHAIN=1.100.1
 WORKDIR /src
 COPY . .
 ARG GIT_COMMIT

@@ -66,8 +66,7 @@ impl Kafka {
             let parse = |broker: &String| {
                 let (host, port) =
                     broker.rsplit_once(':').filter(|_| !broker.contains(['/', ',', '@', ' ']))?;
-                Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
-                    .filter(|_| !host.is_empty())
+                (!host.is_empty()).then_some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
             };
             let parsed: Option<Vec<Address>> = brokers.iter().map(parse).collect();
             parsed

@@ -57,7 +57,7 @@ pub use watch::{SinkCommand, WatchArgs, WatchStart};
     after_help = "Example:\n  borough dev",
     after_long_help = "Flags override BOROUGH_* environment variables, which override the TOML file.\n\n\
         Logs go to stderr; BOROUGH_LOG and BOROUGH_LOG_FORMAT set the logging options. \
-        The default filter for nodes and routers is `info,lsm_tree=warn,lsm_tree::compaction=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off`.\n\n\
+        The default filter for nodes and routers is `info,lsm_tree=warn,lsm_tree::tree=error,lsm_tree::compaction=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off`.\n\n\
         Exit codes: 0 success, 1 failure, 2 usage error, 74 unusable data directory, 78 invalid configuration.\n\n\
         Example:\n  borough dev"
 )]

@@ -16,9 +16,9 @@ use crate::exit::Failure;
 
 /// What services log. openraft warns of every message to a peer that is away; what a person can act on is logged above it.
 /// Its API and heartbeats log an error for each message to a replica that was just removed, which callers handle.
-/// lsm_tree reports each tree that it opens, and every replica on fjall has one. It also logs an error for each compaction
-/// that a stop or a move cancels. The node logs real failures itself.
-pub const SERVICE: &str = "info,lsm_tree=warn,lsm_tree::compaction=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
+/// lsm_tree reports each tree that it opens, with a warning if the cache is small, and every replica on fjall has one. It also
+/// logs an error for each compaction that a stop or a move cancels. The node logs real failures itself.
+pub const SERVICE: &str = "info,lsm_tree=warn,lsm_tree::tree=error,lsm_tree::compaction=off,openraft=error,openraft::raft=off,openraft::core::heartbeat=off";
 /// What `borough sink` logs. It reports the Kafka client's errors itself.
 pub const SINK: &str = "info,rskafka=off";
 /// What other commands log.

@@ -53,7 +53,9 @@ unsafe fn opened(dir: c_int, path: *const c_char, flags: c_int, open: impl FnOnc
 /// # Safety
 /// As the C library's. Without `O_CREAT` there is no third argument, and what is read in its place is not used.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mode: mode_t) -> c_int {
+pub unsafe extern "C" fn open(path: *const c_char, flags: c_int, mut rest: ...) -> c_int {
+    // SAFETY: the third argument is passed in a register, so it can be read even if there is none.
+    let mode: mode_t = unsafe { rest.next_arg() };
     // SAFETY: the caller's arguments, unchanged.
     unsafe { opened(AT_FDCWD, path, flags, || real::open(path, flags, mode)) }
 }

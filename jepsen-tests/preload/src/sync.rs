@@ -42,7 +42,7 @@ fn fails(shim: &Shim, fd: c_int) -> bool {
     }
     let take = |word| {
         let left = shim.word(word);
-        left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
+        left.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok()
     };
     shim.on(Word::SyncFailures) && !take(Word::SyncsBeforeFailures) && take(Word::SyncFailures)
 }

@@ -119,7 +119,7 @@ impl Drop for Probes {
 }
 
 async fn probe(http: Http, path: String, acks: Arc<Mutex<Vec<Ack>>>) {
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         let sent = Instant::now();
         let answer = http.put(&path, &json!({"probe": number})).send().await;
         if answer.is_ok_and(|answer| matches!(answer.status, 200 | 201)) {

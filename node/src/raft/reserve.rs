@@ -161,7 +161,7 @@ impl Reserve {
     pub(crate) fn allows(&self, group: GroupId, bytes: u64) -> bool {
         let take = |left: u64| left.checked_sub(bytes);
         self.of_quorum(group) == DiskLevel::Exhausted
-            && self.allowance.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+            && self.allowance.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
     }
 
     /// Whether a follower on a full disk with `free` bytes accepts every entry of the group.

@@ -36,7 +36,7 @@ impl AttemptBudget {
     pub fn withdraw(&self, now: Instant) -> bool {
         let ms = now.saturating_duration_since(self.created).as_millis() as u64;
         self.add(ms.saturating_sub(self.refilled_ms.fetch_max(ms, Relaxed)));
-        self.balance.fetch_update(Relaxed, Relaxed, |balance| balance.checked_sub(ATTEMPT)).is_ok()
+        self.balance.try_update(Relaxed, Relaxed, |balance| balance.checked_sub(ATTEMPT)).is_ok()
     }
 
     /// Returns the price of a retry that was served, because the server evidently had room for it.
@@ -46,7 +46,7 @@ impl AttemptBudget {
 
     fn add(&self, amount: u64) {
         let raised = |balance| (balance < BALANCE_MAX).then(|| BALANCE_MAX.min(balance + amount));
-        let _full = self.balance.fetch_update(Relaxed, Relaxed, raised);
+        let _full = self.balance.try_update(Relaxed, Relaxed, raised);
     }
 }
 

@@ -5,12 +5,12 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::limits::NUMBER_DIGITS_MAX;
 
 /// A scan parses numbers in every row, so the usual ones need no allocation.
-type Digits = SmallVec<[u8; 20]>;
+type Digits = SmallVec<u8, 20>;
 
 /// The value is `0.DIGITS × 10^exponent`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -44,7 +44,7 @@ impl Decimal {
             // The exponent does not fit. No other number starts with the digit 0 or 10, so these lie beyond them all.
             let is_tiny = exponent + point as f64 - (first as f64) < 0.0;
             let (digit, exponent) = if is_tiny { (0, i16::MIN) } else { (10, i16::MAX) };
-            Some(Self { negative, digits: smallvec![digit], exponent })
+            Some(Self { negative, digits: [digit].into(), exponent })
         })
     }
 

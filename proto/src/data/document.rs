@@ -355,7 +355,7 @@ pub fn present(id: &str, sort: Option<&str>, flags: u32, body: &Bytes) -> Bytes 
 
 /// Appends the same to `out`.
 pub fn put_presented(out: &mut BytesMut, id: &str, sort: Option<&str>, flags: u32, body: &[u8]) {
-    let id = Some(id).filter(|_| flags & DOCUMENT_ADD_ID != 0);
+    let id = (flags & DOCUMENT_ADD_ID != 0).then_some(id);
     let sort = sort.filter(|_| flags & DOCUMENT_ADD_SORT != 0);
     let open = body.iter().position(|&byte| byte == b'{').filter(|_| id.is_some() || sort.is_some());
     let Some(rest) = open.and_then(|open| body.get(open + 1..)) else {

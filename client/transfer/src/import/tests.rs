@@ -49,7 +49,7 @@ fn what_is_on_its_way_is_for_many_shards_and_comes_to_each_in_order() {
     let hash = |document: &Document| borough_proto::cluster::key::hash_id(&document.item.id);
     let first: Vec<_> = requests.iter().map(|request| hash(&request[0])).collect();
     // Eight shards of one size: what travels together, 32 requests, is for all of them.
-    for together in first.chunks_exact(32) {
+    for together in first.as_chunks::<32>().0 {
         let shards: std::collections::BTreeSet<_> = together.iter().map(|hash| hash >> 61).collect();
         assert_eq!(shards.len(), 8, "{together:?}");
     }

@@ -51,7 +51,7 @@ pub(crate) enum Advertise {
 /// The defaults of a node with the section.
 pub(crate) fn node_defaults() -> Dict {
     let mut router = defaults::<borough_router::Config>();
-    router.retain(|key, _| !OF_THE_NODE.contains(&key.as_str()));
+    router.retain(|key, _| !OF_THE_NODE.contains(&key));
     router.insert("advertise".to_owned(), Value::from("auto"));
     let mut node = defaults::<borough_node::Config>();
     node.insert(SECTION.to_owned(), Value::Dict(Tag::Default, router));

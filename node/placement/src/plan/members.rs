@@ -39,7 +39,7 @@ pub(super) fn moves(
         && let Some(step) = next(&members, cluster, &expected, most)
     {
         members.retain(|member| member.get() != step.from);
-        members.extend(Some(NodeId(step.to)).filter(|_| step.to != 0));
+        members.extend((step.to != 0).then_some(NodeId(step.to)));
         moves.push(step);
     }
     moves

@@ -184,7 +184,7 @@ impl Warm {
     fn try_reserve(&self, bytes: u64) -> bool {
         let used_max = self.bytes_max - self.bytes_max / HEADROOM_DIVISOR;
         let add = |used: u64| Some(used + bytes).filter(|&sum| sum <= used_max);
-        self.used_bytes.fetch_update(Relaxed, Relaxed, add).is_ok()
+        self.used_bytes.try_update(Relaxed, Relaxed, add).is_ok()
     }
 
     /// Counts `bytes` for an entry of the main tier, and evicts warm documents until it fits or none is left.

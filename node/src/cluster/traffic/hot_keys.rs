@@ -69,7 +69,7 @@ pub struct HotKeys {
 
 impl Default for HotKeys {
     fn default() -> Self {
-        let usage = Cache::with_weighter(BYTES_MAX as usize / ENTRY_BYTES, BYTES_MAX, KeyBytes);
+        let usage = Cache::with_weighter(BYTES_MAX, KeyBytes);
         Self { started: Instant::now(), usage: Mutex::new(usage) }
     }
 }

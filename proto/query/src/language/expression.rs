@@ -235,7 +235,7 @@ impl Expression {
         }
         let subject = Subject { root: &self.root, document, lookup, format };
         let stored = self.fields.iter().zip(stored.iter().copied()).enumerate();
-        let found: SmallVec<[Found<'a, '_>; 2]> =
+        let found: SmallVec<Found<'a, '_>, 2> =
             stored.map(|(position, (field, stored))| Found::new(&subject, position, field, stored)).collect();
         self.root.holds(&found)
     }
@@ -282,7 +282,7 @@ struct Found<'a, 'e> {
 }
 
 /// The elements that a condition asks for in one field, sorted, each with whether the array has it.
-type Wanted<'e> = SmallVec<[(&'e Value<'static>, bool); 2]>;
+type Wanted<'e> = SmallVec<(&'e Value<'static>, bool), 2>;
 
 #[derive(Default)]
 struct Decoded<'a, 'e> {

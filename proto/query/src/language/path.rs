@@ -7,12 +7,12 @@ mod outline;
 mod spelling_tests;
 
 use std::borrow::Cow;
-use std::fmt;
+use std::iter::repeat_n;
 
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub use self::lookup::{Lookup, Reached};
 pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
@@ -26,7 +26,7 @@ use crate::Invalid;
 use crate::index::value::Value;
 
 /// One item for each path. A scan makes several of these for each row, so the usual ones need no allocation.
-pub(crate) type PerPath<T> = SmallVec<[T; 8]>;
+pub(crate) type PerPath<T> = SmallVec<T, 8>;
 
 /// What a document has at a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,12 +117,12 @@ fn pick_all<'a>(document: &'a [u8], paths: &[&str], work: &Work) -> PerPath<Foun
     let mut names: PerPath<&str> = paths.iter().map(|path| split(path).0).collect();
     names.sort_unstable();
     names.dedup();
-    let mut values: PerPath<Option<&'a str>> = smallvec![None; names.len()];
-    let Ok(members) = pick(document, &names, &mut values) else {
-        return smallvec![Found::NoObject; paths.len()];
+    let mut values: PerPath<Option<&'a str>> = repeat_n(None, names.len()).collect();
+    let Some(members) = pick(document, &names, &mut values) else {
+        return repeat_n(Found::NoObject, paths.len()).collect();
     };
     work.charge(SIBLING, members * paths.len());
-    let mut found: PerPath<Found<'a>> = smallvec![Found::Nothing; paths.len()];
+    let mut found: PerPath<Found<'a>> = repeat_n(Found::Nothing, paths.len()).collect();
     for (&name, &value) in names.iter().zip(values.iter()) {
         let Some(value) = value else { continue };
         let (mut slots, mut inner) = (PerPath::<&mut Found<'a>>::new(), PerPath::<&str>::new());

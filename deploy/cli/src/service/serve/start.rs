@@ -116,9 +116,10 @@ impl Start {
     /// Renews certificates for as long as the server runs.
     pub async fn renew(&self, local: &'static InProcess) -> Infallible {
         if self.state.address.is_none() || !self.node.renew_certificates {
-            return std::future::pending().await;
+            std::future::pending().await
+        } else {
+            Box::pin(super::renewals::run(&self.dir, self.node.channel(), local)).await
         }
-        Box::pin(super::renewals::run(&self.dir, self.node.channel(), local)).await
     }
 
     async fn create(&self, local: &InProcess) -> Result<()> {

@@ -267,7 +267,7 @@ async fn erased_and_killed(cluster: &Cluster, shell: &Shell) -> Result<()> {
         shell.ok(&format!("put wallets {id} {{}}")).await?;
         let start = moment().await?;
         shell.ok(&format!("delete wallets {id}")).await?;
-        let (typed, until_ms) = (start.to_string(), Some(moment().await?).filter(|_| has_end));
+        let (typed, until_ms) = (start.to_string(), has_end.then_some(moment().await?));
         let typed_end = until_ms.map(|end| end.to_string());
         let options = in_place::Options {
             until_ms,

@@ -79,7 +79,7 @@ async fn same(cluster: &Cluster) -> anyhow::Result<()> {
 async fn same_under_writes(cluster: &Cluster) -> anyhow::Result<()> {
     let http = &cluster.http();
     let write = async |writer: u32| {
-        for round in 0_u32.. {
+        for round in 0..=u32::MAX {
             let path = format!("/v1/users/{}", (writer + round) % 40);
             let _any_outcome = http.put(&path, &json!({"round": round})).send().await;
         }

@@ -24,7 +24,7 @@ struct Failing<T>(T, Arc<AtomicUsize>);
 
 impl<T> Failing<T> {
     fn count(&self) -> Result<(), StoreError> {
-        let left = self.1.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
+        let left = self.1.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1));
         let detail = "the disk is full".to_owned();
         left.map(drop).map_err(|_| StoreError::Engine { operation: "write", space: "any".to_owned(), detail })
     }

@@ -162,7 +162,7 @@ impl Pool {
         let spare = crate::disk::free_bytes(&self.dir).ok()?;
         let spare = spare.checked_sub(self.held_bytes.load(Relaxed) + KEEP_FREE_BYTES)?;
         let add = |claimed: u64| Some(claimed + bytes).filter(|all| *all <= spare);
-        self.claimed_bytes.fetch_update(Relaxed, Relaxed, add).ok().map(|_| Claim(self, bytes))
+        self.claimed_bytes.try_update(Relaxed, Relaxed, add).ok().map(|_| Claim(self, bytes))
     }
 
     /// Has the threads look for work. Returns a number that rises with each call, from 1.

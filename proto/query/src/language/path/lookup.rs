@@ -4,9 +4,9 @@
 //! [`Outline`] once. Both ways give the same results and count the same work.
 
 use std::cell::{Cell, OnceCell};
+use std::iter::repeat_n;
 
 use borough_proto::data::work::{PATH_BYTE, Work};
-use smallvec::smallvec;
 
 use super::outline::Outline;
 use super::{Found, PerPath, Step, array, is_extended, pick_all, steps};
@@ -69,7 +69,7 @@ impl<'a, 'w> Lookup<'a, 'w> {
     /// [`find`](super::find) for each path.
     pub fn find_all(&self, paths: &[&str]) -> PerPath<Found<'a>> {
         if paths.is_empty() || !self.pay(paths.iter().map(|path| path.len()).sum()) {
-            return smallvec![Found::NoObject; paths.len()];
+            return repeat_n(Found::NoObject, paths.len()).collect();
         }
         let is_shallow = |path: &&str| {
             !is_extended(path) && path.bytes().filter(|&byte| byte == b'.').count() < PASS_DEPTH_MAX
