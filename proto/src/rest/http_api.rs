@@ -19,6 +19,7 @@ mod expand;
 mod growth;
 mod health;
 mod index;
+mod many;
 mod object;
 mod query;
 mod record;
@@ -47,6 +48,7 @@ pub use health::{
     ClusterDetails, ClusterEvent, ClusterEventList, EVENTS_MAX, EmbeddedRouter, LastBackup, StandbyInfo,
 };
 pub use index::{Count, FieldType, Folding, Index, IndexDefinition, IndexField, IndexList, IndexScope};
+pub use many::{StoppedAt, WriteManyReply, WriteManyRequest};
 pub use object::Object;
 pub use query::{BatchGetKeysRequest, QueryItem, QueryPage, QueryPlan, QueryRequest, ReadKey};
 pub use record::{BatchRestore, Record, parse_time};

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Outcome;
 use crate::data::document::DocumentError;
 use crate::limits::DOCUMENT_BYTES_MAX;
-use crate::rest::http_api::{IndexDefinition, TtlError};
+use crate::rest::http_api::{IndexDefinition, StoppedAt, TtlError};
 use crate::rest::place::join;
 
 macro_rules! problems {
@@ -163,6 +163,10 @@ pub struct ProblemMembers {
     /// No index can serve the filter of a URL, but `:query` can scan for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_query: bool,
+    /// `:updateMany` and `:deleteMany`: the document that was refused.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = StoppedAt, required = false))]
+    pub stopped_at: Option<StoppedAt>,
     #[serde(skip)]
     mention: Option<Mention>,
 }
@@ -204,6 +208,7 @@ impl Problem {
             can_scan: false,
             suggested_index: None,
             needs_query: false,
+            stopped_at: None,
             mention: None,
         }))
     }
