@@ -71,6 +71,33 @@ pub(super) fn pieces(text: &str) -> impl Iterator<Item = &str> {
 
 /// Appends the words of all readings, and returns the number of bytes that it has read again.
 pub(super) fn split(text: &str, out: &mut String) -> usize {
+    let (mut again, mut start, mut is_plain) = (0, 0, true);
+    for (end, byte) in text.bytes().chain(*b" ").enumerate() {
+        if byte.is_ascii_alphanumeric() {
+            continue;
+        }
+        if byte == b'\'' || !byte.is_ascii() {
+            is_plain = false;
+            continue;
+        }
+        let part = text.get(start..end).unwrap_or_default();
+        if !is_plain {
+            again += split_by_tables(part, out);
+        } else if !part.is_empty() {
+            let word_at = out.len();
+            out.push_str(part);
+            out.push(' ');
+            if let Some(word) = out.get_mut(word_at..) {
+                word.make_ascii_lowercase();
+            }
+        }
+        (start, is_plain) = (end + 1, true);
+    }
+    again
+}
+
+/// The same, without the shorter way for words of ASCII letters and digits.
+fn split_by_tables(text: &str, out: &mut String) -> usize {
     let mut again = 0;
     for piece in pieces(text) {
         let met = read(piece, Skipped::Soft, out);
