@@ -152,7 +152,7 @@ impl ClusterMap {
 
     /// The index with this id, or the rebuilt one that has taken its place since a query was planned.
     pub fn index_or_successor(&self, id: u32) -> Option<&wire::IndexInfo> {
-        self.index(id).or_else(|| self.wire.indexes.iter().find(|index| index.first_id() == id))
+        self.index(id).or_else(|| self.wire.indexes.iter().find(|index| id != 0 && index.replaces == id))
     }
 
     /// The indexes and references of a collection, oldest first, with those that rebuild another.

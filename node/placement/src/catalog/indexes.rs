@@ -117,8 +117,8 @@ impl ByCollection {
     }
 }
 
-/// The replacement for a word index with an old tokenizer, if one is due. Both exist until it is ready, so there is only
-/// one at a time.
+/// The replacement for a word index whose rows are of an older data format, if one is due. Both exist until it is ready,
+/// so there is only one at a time.
 pub(crate) fn next_rebuild(map: &wire::ClusterMap) -> Option<wire::IndexInfo> {
     // A restore or a standby manages the indexes itself.
     if !map.restores.is_empty() || map.indexes.iter().any(wire::IndexInfo::is_hidden) {
@@ -127,9 +127,10 @@ pub(crate) fn next_rebuild(map: &wire::ClusterMap) -> Option<wire::IndexInfo> {
     let old = map.indexes.iter().find(|index| {
         index.has_words()
             && index.state() == IndexState::Ready
-            && index.tokenizer() != Tokenizer::of_format(map.format)
+            && (index.tokenizer() != Tokenizer::of_format(map.format)
+                || index.lists_fields != map.has(Feature::WordFields))
     })?;
-    Some(wire::IndexInfo { replaces: old.id, ..old.clone() })
+    Some(wire::IndexInfo { replaces: old.id, replaced_before: old.replaces, ..old.clone() })
 }
 
 /// Adds a valid definition under a new id, and starts its build if it needs one.
@@ -144,6 +145,7 @@ pub(super) fn add(
     map.epoch += 1;
     if wanted.has_words() {
         wanted.set_tokenizer(Tokenizer::of_format(map.format));
+        wanted.lists_fields = map.has(Feature::WordFields);
     }
     if !wanted.is_in_shards() {
         map.indexes.push(wire::IndexInfo { id, operation: 0, state: IndexState::Ready.into(), ..wanted });

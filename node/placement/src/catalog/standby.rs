@@ -175,7 +175,8 @@ fn is_ready(index: &IndexInfo) -> bool {
 
 fn is_same_and_ready(index: &IndexInfo, wanted: &IndexInfo) -> bool {
     let IndexInfo { id, state, operation, round, keeps_nulls, orders_ids, tokenizer, replaces, .. } = *index;
-    let wanted = &IndexInfo { checks_arrays: index.checks_arrays, ..wanted.clone() };
+    let IndexInfo { checks_arrays, lists_fields, replaced_before, .. } = *index;
+    let wanted = &IndexInfo { checks_arrays, lists_fields, replaced_before, ..wanted.clone() };
     is_ready(wanted)
         && index.is_named_like(wanted)
         && *index

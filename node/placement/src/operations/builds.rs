@@ -255,6 +255,7 @@ mod tests {
     fn a_word_index_serves_until_its_rebuild_is_ready() {
         let catalog = &mut building(format::V6);
         catalog.map.as_mut().unwrap().indexes[0].fields[0].set_kind(wire::FieldKind::Words);
+        let first_id = catalog.map.as_ref().unwrap().indexes[0].id;
         let finish = |catalog: &mut wire::Catalog| {
             for round in [1, 2] {
                 let change = decide(catalog, [(round, 0); 2], true);
@@ -286,6 +287,17 @@ mod tests {
 
         finish(catalog);
         assert_eq!((listed(catalog), due(catalog)), (vec![(wire::Tokenizer::Format7, false)], None));
+
+        let rows = |catalog: &wire::Catalog| -> Vec<_> {
+            let indexes = catalog.map.iter().flat_map(|map| &map.indexes);
+            indexes.map(|index| (index.first_id(), index.lists_fields)).collect()
+        };
+        catalog.map.as_mut().unwrap().format = format::V8;
+        let start = due(catalog);
+        record(catalog, start);
+        assert_eq!(rows(catalog), [(first_id, false), (first_id, true)]);
+        finish(catalog);
+        assert_eq!((rows(catalog), due(catalog)), (vec![(first_id, true)], None));
     }
 
     #[test]

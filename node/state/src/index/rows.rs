@@ -31,6 +31,9 @@ pub(super) struct RowRecord {
     /// In a word index, this length tells the first of a document's rows under a prefix without reading the document.
     #[prost(uint32, tag = "3")]
     pub shared_bytes: u32,
+    /// In a word index that lists them, a bit for each field that has the term. Otherwise 0.
+    #[prost(uint32, tag = "4")]
+    pub fields: u32,
 }
 
 /// The index of a row, and the hash of its document's id.
@@ -77,7 +80,8 @@ impl<'a> ParsedKey<'a> {
         let document = keys::unscoped(self.key);
         let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, row.values(), document].concat();
         let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
-        let record = RowRecord { document_at, expires_ms, shared_bytes: row.shared_bytes };
+        let record =
+            RowRecord { document_at, expires_ms, shared_bytes: row.shared_bytes, fields: row.fields };
         (key.into(), record.encode_to_vec().into())
     }
 
@@ -193,7 +197,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let Some(new) = new else { return Ok(Ok(())) };
         for row in after {
             let kept = find_row(&before, row);
-            if kept.is_none_or(|kept| kept.shared_bytes != row.shared_bytes)
+            if kept.is_none_or(|kept| (kept.shared_bytes, kept.fields) != (row.shared_bytes, row.fields))
                 || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms)
             {
                 if !pay() {

@@ -459,7 +459,10 @@ impl Merge {
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if !is_row(key) {
             let expires_ms = Borrowed::decode(&value)?.expires_ms;
-            (RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms, shared_bytes: 0 }, Some(value))
+            (
+                RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms, ..RowRecord::default() },
+                Some(value),
+            )
         } else {
             (RowRecord::decode(value).map_err(|error| damaged("index row", &error))?, None)
         };

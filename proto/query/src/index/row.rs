@@ -90,6 +90,8 @@ pub struct Placed {
     first_bytes: usize,
     /// In a word index: the length of the start that its term shares with the document's previous one.
     pub shared_bytes: u32,
+    /// In a word index that lists them: a bit for each field that has its term.
+    pub fields: u32,
 }
 
 impl Placed {
@@ -146,6 +148,7 @@ pub fn rows_in<'a>(
             inverted: None,
             first_bytes: 0,
             shared_bytes: 0,
+            fields: 0,
         };
         return Ok(crate::index::reference::row_values(index, document, lookup)?
             .into_iter()
@@ -156,11 +159,12 @@ pub fn rows_in<'a>(
         return Ok(Vec::new());
     }
     if index.has_words() {
-        let placed = |words::WordRow { values, shared_bytes }| Placed {
+        let placed = |words::WordRow { values, shared_bytes, fields }| Placed {
             first_bytes: values.len(),
             row: Row { values, complete: true },
             inverted: None,
             shared_bytes,
+            fields,
         };
         return Ok(words::rows(index, document, lookup).into_iter().map(placed).collect());
     }
@@ -175,6 +179,7 @@ pub fn rows_in<'a>(
         inverted,
         first_bytes: 0,
         shared_bytes: 0,
+        fields: 0,
     }];
     // Tags and terminators do not count.
     let (bytes_max, mut nulls) = (INDEX_VALUE_BYTES_MAX + 2 * index.fields.len(), 0);

@@ -43,6 +43,7 @@ mod tests;
 pub(crate) use self::field::{add_field, string};
 pub(crate) use self::normal::{class_of, decomposed};
 pub(crate) use self::query::{Query, WHOLE};
+pub use self::rows::is_term;
 pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, require_whole_words, rows, wanted};
 pub use self::summary::{is_overflow, rules_out};
 

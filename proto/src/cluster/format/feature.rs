@@ -66,6 +66,8 @@ pub enum Feature {
     Words,
     /// The tokenizer that normalises text, and the rebuild of word indexes with it.
     NormalizedWords,
+    /// The rows of a word index say which fields have their term, and older word indexes are rebuilt for that.
+    WordFields,
     /// Secondary indexes, and the definitions that shards keep of them.
     Indexes,
     /// A new index that ignores case does so in all alphabets, and also ignores how a letter is composed.
@@ -262,6 +264,7 @@ impl Feature {
             | Self::RestoredPages
             | Self::RecordedRestores
             | Self::UnicodeFolding
+            | Self::WordFields
             | Self::CheckedJobTimes
             | Self::UndoneKeys
             | Self::NamedErasures

@@ -25,7 +25,7 @@ impl wire::IndexInfo {
 
     /// Its id before any rebuild. Page tokens have this one, so that they stay valid.
     pub fn first_id(&self) -> u32 {
-        if self.replaces == 0 { self.id } else { self.replaces }
+        [self.replaced_before, self.replaces].into_iter().find(|&id| id != 0).unwrap_or(self.id)
     }
 
     /// Whether a document has a row for each element of an array, or for each word.

@@ -2,7 +2,7 @@
 //!
 //! A document has a row for each distinct **term**: the first bytes of a word, or each character of a run together with
 //! the one after it. A document with too much text or too many terms has only the **overflow row**, which every search
-//! reads. So rows only narrow a search, and the nodes test each document.
+//! reads. From format 8, a row also says which fields have its term, so that most searches need not split any text.
 //!
 //! For example, `Red car` has the terms `car` and `red`, and the run `東京都` has `東京`, `京都` and `都`.
 //!
@@ -13,7 +13,9 @@ use std::cmp::Reverse;
 
 use borough_proto::cluster::key::hash_id;
 use borough_proto::data::work::WORD;
-use borough_proto::limits::{INDEXED_TEXT_BYTES_MAX, INDEXED_WORDS_MAX, LOOKED_UP_WORDS_MAX};
+use borough_proto::limits::{
+    INDEX_FIELDS_MAX, INDEXED_TEXT_BYTES_MAX, INDEXED_WORDS_MAX, LOOKED_UP_WORDS_MAX,
+};
 use borough_proto::wire::{self, Tokenizer};
 use bytes::Bytes;
 
@@ -23,14 +25,19 @@ use crate::language::path::{Found, Lookup, PerPath};
 
 /// The value of the overflow row, which is that of null.
 pub(crate) const OVERFLOW: &[u8] = &[1];
-const TERM_BYTES_MAX: usize = 32;
+/// The first byte of an encoded term.
+const TERM_TAG: u8 = 5;
+pub(super) const TERM_BYTES_MAX: usize = 32;
 /// Each row repeats its document's key, so a long key leaves room for fewer of them.
 const KEYS_BYTES_MAX: usize = 100 * INDEXED_WORDS_MAX;
 
+#[derive(Default)]
 pub(crate) struct WordRow {
     pub values: Vec<u8>,
     /// The length of the prefix that this row's term shares with the document's previous term.
     pub shared_bytes: u32,
+    /// Bit `n` is set if field `n` of the index has the term. 0 if the index does not list fields.
+    pub fields: u32,
 }
 
 /// The document's rows in `index`, in the order of their values.
@@ -48,7 +55,10 @@ pub(crate) fn rows<'a>(
         && let Some(own) = string(json).filter(|own| own != document.id)
     {
         let values = own_id_row(&own);
-        rows.insert(rows.partition_point(|row| row.values < values), WordRow { values, shared_bytes: 0 });
+        rows.insert(
+            rows.partition_point(|row| row.values < values),
+            WordRow { values, ..WordRow::default() },
+        );
     }
     rows
 }
@@ -60,33 +70,61 @@ pub(crate) fn own_id_row(id: &str) -> Vec<u8> {
 
 fn term_rows<'a>(index: &wire::IndexInfo, document: Source<'a>, lookup: &Lookup<'a, '_>) -> Vec<WordRow> {
     let tokenizer = index.tokenizer();
-    let overflow = || vec![WordRow { values: OVERFLOW.to_vec(), shared_bytes: 0 }];
+    let overflow = || vec![WordRow { values: OVERFLOW.to_vec(), ..WordRow::default() }];
     let paths: PerPath<&str> = index.fields.iter().map(|field| field.path.as_str()).collect();
-    let mut words = String::new();
+    let (mut words, mut ends) = (String::new(), PerPath::<usize>::new());
     let mut room = INDEXED_TEXT_BYTES_MAX;
     for (path, found) in paths.iter().zip(lookup.find_all(&paths)) {
         if !add_field(tokenizer, document, lookup, path, found, &mut room, &mut words) {
             return overflow();
         }
+        ends.push(words.len());
     }
-    let mut all: Vec<&[u8]> = words.split_terminator(' ').flat_map(|word| terms(tokenizer, word)).collect();
+    // Each term is between its first bytes, which are quicker to compare, and its fields.
+    let mut all: Vec<(u64, &[u8], u32)> = Vec::with_capacity(words.len() / 6);
+    let mut start = 0;
+    for (position, &end) in ends.iter().enumerate() {
+        let fields = if index.lists_fields { field_bit(position) } else { 0 };
+        for word in words.get(start..end).unwrap_or_default().split_terminator(' ') {
+            all.extend(terms(tokenizer, word).map(|term| (first_bytes(term), term, fields)));
+        }
+        start = end;
+    }
     if !lookup.work().charge(WORD, all.len()) {
         return Vec::new();
     }
     all.sort_unstable();
-    all.dedup();
+    all.dedup_by(|(_, term, fields), (_, kept, kept_fields)| {
+        let is_same = term == kept;
+        if is_same {
+            *kept_fields |= *fields;
+        }
+        is_same
+    });
     let key_bytes = document.id.len() + document.sort.map_or(0, str::len);
     if all.len() > INDEXED_WORDS_MAX || all.len() * key_bytes > KEYS_BYTES_MAX {
         return overflow();
     }
     let mut previous: &[u8] = &[];
     let mut rows = Vec::with_capacity(all.len());
-    for term in all {
+    for (_, term, fields) in all {
         let shared = previous.iter().zip(term).take_while(|(one, other)| one == other).count();
-        rows.push(WordRow { values: encoded(term), shared_bytes: shared as u32 });
+        rows.push(WordRow { values: encoded(term), shared_bytes: shared as u32, fields });
         previous = term;
     }
     rows
+}
+
+/// The bit that stands for the field at this position of an index.
+pub(super) fn field_bit(position: usize) -> u32 {
+    1 << position.min(INDEX_FIELDS_MAX)
+}
+
+/// A number that sorts like the start of `term`.
+fn first_bytes(term: &[u8]) -> u64 {
+    let mut first = [0; 8];
+    first.iter_mut().zip(term).for_each(|(own, &byte)| *own = byte);
+    u64::from_be_bytes(first)
 }
 
 /// What every document that matches all `queries` has rows for, unless it overflows. Empty if none can match.
@@ -153,8 +191,13 @@ pub(super) fn terms(tokenizer: Tokenizer, word: &str) -> impl Iterator<Item = &[
 
 /// As a [`Value`](crate::index::value::Value) encodes text, although a term may end within a character: the
 /// tag of text, each byte plus one, and a terminating zero. UTF-8 has no byte 255, so the sum cannot overflow.
-fn encoded(term: &[u8]) -> Vec<u8> {
-    [5].into_iter().chain(term.iter().map(|byte| byte + 1)).chain([0]).collect()
+pub(super) fn encoded(term: &[u8]) -> Vec<u8> {
+    [TERM_TAG].into_iter().chain(term.iter().map(|byte| byte + 1)).chain([0]).collect()
+}
+
+/// Whether the value of a row in a word index is a term, unlike that of the overflow row or of an id.
+pub fn is_term(value: &[u8]) -> bool {
+    value.first() == Some(&TERM_TAG)
 }
 
 /// The term, or the start of one, that has this encoding.
