@@ -122,7 +122,7 @@ impl Cached<'_> {
 }
 
 impl View for Cached<'_> {
-    /// Only for documents.
+    /// Only documents are cached here, because the key of a row may be that of an entry.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         let load = || {
             self.engine_reads.fetch_add(1, Ordering::Relaxed);
@@ -130,6 +130,8 @@ impl View for Cached<'_> {
         };
         let space = self.space.instance();
         match self.on_miss {
+            OnMiss::Fail if is_row(key) => Err(not_cached()),
+            _ if is_row(key) => load(),
             OnMiss::Fill => self.cache.get_or_load_between_batches(space, key, load),
             OnMiss::FillRows => self.cache.look_up(space, key).map_or_else(load, Ok),
             OnMiss::Fail => self.cache.get_between_batches(space, key).ok_or_else(not_cached),

@@ -101,6 +101,12 @@ pub(super) fn unscoped(key: &[u8]) -> &[u8] {
     key.get(SCOPE_BYTES..).unwrap_or_default()
 }
 
+/// The length of the partition's prefix at the start of a document's [`unscoped`] key.
+pub(super) fn partition_bytes(rest: &[u8]) -> Option<usize> {
+    let &[.., high, low] = rest.first_chunk::<{ BEFORE_ID - SCOPE_BYTES }>()?;
+    Some(BEFORE_ID - SCOPE_BYTES + usize::from(u16::from_be_bytes([high, low])))
+}
+
 /// Entry of the queue of claims whose values were released.
 pub(super) fn released(claim: &[u8]) -> Bytes {
     [&[RELEASED][..], claim].concat().into()

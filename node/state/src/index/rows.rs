@@ -36,6 +36,14 @@ pub(super) struct RowRecord {
     pub fields: u32,
 }
 
+impl RowRecord {
+    /// For a row whose encoded term starts with `prefix`: whether its document has no earlier such row.
+    pub fn is_first_under(&self, prefix: &[u8]) -> bool {
+        // The prefix also has a tag.
+        self.shared_bytes as usize + 1 < prefix.len()
+    }
+}
+
 /// The index of a row, and the hash of its document's id.
 pub(crate) struct RowOwner {
     pub index: u32,

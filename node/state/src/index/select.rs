@@ -3,6 +3,7 @@
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
 
+mod intersect;
 mod shortcut;
 mod words;
 
@@ -25,6 +26,7 @@ use borough_query::planner::search::{Fold, Refinement};
 use bytes::Bytes;
 use prost::Message as _;
 
+use self::intersect::{Intersection, Lookups, Verdict};
 use super::rows::RowRecord;
 use super::{Index, Indexes, is_row};
 use crate::apply::bytes_u64;
@@ -44,6 +46,7 @@ pub struct Selector {
     pub scan: wire::IndexScan,
     select: wire::Select,
     refinement: Refinement,
+    intersection: Option<Intersection>,
     /// The empty fold that takes the matches in place of the reply, and the fields that it needs.
     fold: Option<Fold>,
     paths: Vec<String>,
@@ -105,8 +108,10 @@ impl Selector {
         let fold = Fold::of(&scan, &select)?;
         let paths = fold.as_ref().map(Fold::paths).unwrap_or_default();
         let refinement = Refinement::new(&select)?;
-        let passes = refinement.passes() + paths.len() / 2 + fold.as_ref().map_or(0, Fold::passes);
-        Ok(Self { refinement, scan, select, fold, paths, passes, runs, is_range: false })
+        let fold_passes = paths.len() / 2 + fold.as_ref().map_or(0, Fold::passes);
+        let intersection = Intersection::of(&select, &refinement, &paths, fold_passes);
+        let passes = refinement.passes() + fold_passes;
+        Ok(Self { refinement, intersection, scan, select, fold, paths, passes, runs, is_range: false })
     }
 
     /// A page of the rows from `scan.start` to `scan.end`.
@@ -117,12 +122,19 @@ impl Selector {
             scan,
             select,
             refinement: Refinement::default(),
+            intersection: None,
             fold: None,
             paths: Vec::new(),
             passes: 0,
             runs,
             is_range: true,
         }
+    }
+
+    /// What is left to do with a document, and in how many passes. It has a `score` if its rows have shown its words.
+    fn refinement_for(&self, score: Option<u64>) -> (&Refinement, usize) {
+        let found = self.intersection.as_ref().filter(|_| score.is_some());
+        found.map_or((&self.refinement, self.passes), |own| (&own.rest, own.passes))
     }
 
     /// The number of ranges in each shard.
@@ -276,6 +288,7 @@ struct Candidate {
     record: Bytes,
     /// The document was found by the overflow row of a word index, so it most likely has none of the words.
     overflows: bool,
+    score: Option<u64>,
 }
 
 /// A selection in progress.
@@ -287,6 +300,7 @@ pub struct Merge {
     started: usize,
     /// The runs that shards have chosen for a word search or a shortcut. Their numbers follow those of the selector's.
     chosen_runs: Vec<Run>,
+    lookups: Lookups,
     heads: BinaryHeap<Head>,
     /// The rank of the last row that was taken.
     last: Option<Bytes>,
@@ -313,6 +327,7 @@ impl Merge {
             parts,
             started: 0,
             chosen_runs: Vec::new(),
+            lookups: Lookups::default(),
             heads: BinaryHeap::new(),
             last: None,
             reply_bytes: 0,
@@ -335,6 +350,7 @@ impl Merge {
         may_go_on: impl Fn(u64) -> bool,
     ) -> Result<bool, StoreError> {
         self.test_costly(&Work::unlimited())?;
+        self.lookups.refresh();
         let is_complete = self.take_rows(views, may_go_on)?;
         if let Some(fold) = self.fold.take_if(|_| is_complete) {
             fold.finish(&mut self.reply);
@@ -352,13 +368,13 @@ impl Merge {
     /// # Errors
     /// `Damaged`.
     pub fn test_costly(&mut self, work: &Work) -> Result<(), StoreError> {
-        let Some(Candidate { shard, rank, key, record, overflows }) = self.costly.take() else {
+        let Some(Candidate { shard, rank, key, record, overflows, score }) = self.costly.take() else {
             return Ok(());
         };
         if overflows && self.selector.rules_out(&key, &record)? {
             return Ok(());
         }
-        self.test(shard, &rank, &key, &record, work)
+        self.test(shard, &rank, &key, &record, score, work)
     }
 
     fn take_rows<V: View + ?Sized>(
@@ -455,7 +471,7 @@ impl Merge {
         value: Bytes,
     ) -> Result<(), StoreError> {
         let is_full = self.selector.is_range && self.is_full();
-        let Selector { scan, select, refinement, passes, .. } = &*self.selector;
+        let Selector { scan, select, intersection, .. } = &*self.selector;
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if !is_row(key) {
             let expires_ms = Borrowed::decode(&value)?.expires_ms;
@@ -466,7 +482,7 @@ impl Merge {
         } else {
             (RowRecord::decode(value).map_err(|error| damaged("index row", &error))?, None)
         };
-        if self.selector.is_repeat(row.shared_bytes) {
+        if self.selector.is_repeat(&row) {
             return Ok(());
         }
         let rest = key.get(row.document_at as usize..).unwrap_or_default();
@@ -481,14 +497,26 @@ impl Merge {
             self.reply.more = true;
             return Ok(());
         }
+        if let Some(fold) = self.fold.as_ref().filter(|fold| fold.skips(rest)) {
+            let is_by_key =
+                scan.index == 0 || select.words.as_ref().is_some_and(|words| !words.whole.is_empty());
+            self.is_outranked = is_by_key && scan.reverse && fold.ends_at(rest);
+            return Ok(());
+        }
+        let verdict = match intersection.as_ref().filter(|_| record.is_none()) {
+            Some(own) => {
+                self.lookups.judge(own, (shard, view), (key, &row), &self.reply.checks, &mut self.fold)?
+            }
+            None => Verdict::Unknown,
+        };
+        let score = match verdict {
+            Verdict::Passed => return Ok(()),
+            Verdict::Found(score) => Some(score),
+            Verdict::Unknown => None,
+        };
+        let (refinement, passes) = self.selector.refinement_for(score);
         let (tested, is_sent) = (refinement.tested_fields(), !scan.count && !select.ranks_only);
         let needs_document = match (&self.fold, &record) {
-            (Some(fold), _) if fold.skips(rest) => {
-                let is_by_key =
-                    scan.index == 0 || select.words.as_ref().is_some_and(|words| !words.whole.is_empty());
-                self.is_outranked = is_by_key && scan.reverse && fold.ends_at(rest);
-                return Ok(());
-            }
             (Some(_), _) => true,
             (None, Some(claim)) if scan.global => {
                 self.add(shard, rank, None, Record::decode(claim)?.body);
@@ -512,12 +540,13 @@ impl Merge {
             }
         };
         self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
-        self.effort += record.len() * (*passes).max(1);
+        self.effort += record.len() * passes.max(1);
         if record.len() * passes > CHUNK_DOCUMENT_EFFORT_MAX {
-            self.costly = Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record, overflows });
+            self.costly =
+                Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record, overflows, score });
             return Ok(());
         }
-        self.test(shard, rank, key, &record, &Work::unlimited())
+        self.test(shard, rank, key, &record, score, &Work::unlimited())
     }
 
     /// Adds the document to the fold or the reply if it matches.
@@ -527,9 +556,11 @@ impl Merge {
         rank: &Bytes,
         key: &[u8],
         record: &Bytes,
+        score: Option<u64>,
         work: &Work,
     ) -> Result<(), StoreError> {
-        let Selector { scan, select, refinement, paths, .. } = &*self.selector;
+        let Selector { scan, select, paths, .. } = &*self.selector;
+        let (refinement, _) = self.selector.refinement_for(score);
         let (id, sort) =
             keys::parse_document_key(key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
         let Borrowed { flags, version, expires_ms, body } = Borrowed::decode(record)?;
@@ -542,7 +573,7 @@ impl Merge {
             refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })
         };
         if let Some(fold) = &mut self.fold {
-            fold.add(document, &found, || refinement.score(document, work), whole);
+            fold.add(document, &found, || score.unwrap_or_else(|| refinement.score(document, work)), whole);
         } else {
             let sent = (!scan.count && !select.ranks_only).then(whole);
             self.add(shard, rank, sent, Bytes::new());

@@ -34,6 +34,7 @@
 mod field;
 mod normal;
 mod query;
+mod ranking;
 pub(crate) mod rows;
 mod summary;
 mod tables;
@@ -43,6 +44,7 @@ mod tests;
 pub(crate) use self::field::{add_field, string};
 pub(crate) use self::normal::{class_of, decomposed};
 pub(crate) use self::query::{Query, WHOLE};
+pub use self::ranking::{Bounds, Evidence, Ranking};
 pub use self::rows::is_term;
 pub(crate) use self::rows::{OVERFLOW, WordRow, own_id_row, require_whole_words, rows, wanted};
 pub use self::summary::{is_overflow, rules_out};

@@ -20,6 +20,7 @@ use bytes::Bytes;
 
 use super::{Run, Selector};
 use crate::documents::record::Borrowed;
+use crate::index::rows::RowRecord;
 use crate::{View, keys};
 
 /// The rarest word is the one whose first so many rows reach furthest.
@@ -66,10 +67,9 @@ impl Selector {
     }
 
     /// Whether a row's document has an earlier row under the prefix that is read as one range.
-    pub(super) fn is_repeat(&self, shared_bytes: u32) -> bool {
-        // The prefix also has a tag.
+    pub(super) fn is_repeat(&self, row: &RowRecord) -> bool {
         let words = self.select.words.as_deref();
-        words.is_some_and(|words| words.whole.is_empty() && shared_bytes as usize + 1 >= words.prefix.len())
+        words.is_some_and(|words| words.whole.is_empty() && !row.is_first_under(&words.prefix))
     }
 
     /// The rows that have `word` in place of the last choice.
@@ -92,7 +92,9 @@ pub(super) fn rarest<V: View + ?Sized>(
     let whole = words.whole.iter().take(LOOKED_UP_WORDS_MAX);
     let whole = whole.map(|word| Ok::<_, StoreError>(Some(vec![word.clone()])));
     let (mut rarest, mut furthest) = (None, None);
-    for candidate in whole.chain(std::iter::once_with(|| words_under(view, head, &words.prefix))) {
+    for candidate in
+        whole.chain(std::iter::once_with(|| words_under(view, head, &words.prefix, PREFIXED_WORDS_MAX)))
+    {
         let Some(spellings) = candidate? else { continue };
         let runs: Vec<_> = spellings.iter().filter_map(&run_of).collect();
         let reach = if has_choice { sample_end(view, &runs)? } else { None };
@@ -110,18 +112,19 @@ pub(super) fn rarest<V: View + ?Sized>(
     Ok(rarest.map(|runs| joined.chain(runs).collect()))
 }
 
-/// The words after `head` that start with `prefix`. `None` if there is no prefix, or it has too many.
-fn words_under<V: View + ?Sized>(
+/// The words after `head` that start with `prefix`. `None` if there is no prefix, or it has more than `words_max`.
+pub(super) fn words_under<V: View + ?Sized>(
     view: &V,
     head: &[u8],
     prefix: &[u8],
+    words_max: usize,
 ) -> Result<Option<Vec<Bytes>>, StoreError> {
     if prefix.is_empty() {
         return Ok(None);
     }
     let (mut start, last) = keys::prefixed(&[head, prefix].concat());
     let (mut words, word_at) = (Vec::new(), head.len());
-    while words.len() <= PREFIXED_WORDS_MAX {
+    while words.len() <= words_max {
         let Some((key, _)) = view.scan((start, last.clone()), false).next().transpose()? else {
             return Ok(Some(words));
         };

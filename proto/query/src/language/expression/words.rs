@@ -2,11 +2,11 @@
 
 use borough_proto::cluster::format::{self, Feature};
 use borough_proto::data::work::Work;
-use borough_proto::wire::Tokenizer;
+use borough_proto::wire::{Tokenizer, WordRows};
 
 use super::{Expression, Found, Node, Source, Subject};
 use crate::language::path::{Lookup, PerPath};
-use crate::language::words::{Query, add_field};
+use crate::language::words::{Query, Ranking, add_field};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct WordSearch {
@@ -67,6 +67,22 @@ impl Expression {
     pub fn score_max(&self, tokenizer: Tokenizer) -> u64 {
         let wanted = self.searches().into_iter().filter(|used| !used.is_negated);
         wanted.map(|used| used.search.query.score_max(tokenizer)).sum()
+    }
+
+    /// Divides it into the searches that `rows` can answer, and what a match must meet besides.
+    pub(crate) fn by_rows(&self, rows: &WordRows, tokenizer: Tokenizer) -> (Ranking, Option<Self>) {
+        let (mut ranking, mut others) = (Ranking::new(rows), Vec::new());
+        for term in self.root.terms() {
+            match term {
+                Node::Words(search)
+                    if ranking.add(rows, tokenizer, &self.paths_of(search), &search.query) => {}
+                _ => others.push(term.clone()),
+            }
+        }
+        let rest =
+            (!others.is_empty()).then(|| Self { root: Node::All(others), fields: self.fields.clone() });
+        ranking.others_max += rest.as_ref().map_or(0, |rest| rest.score_max(tokenizer));
+        (ranking, rest)
     }
 
     pub(crate) fn searches(&self) -> Vec<SearchUse<'_>> {

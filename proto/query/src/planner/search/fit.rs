@@ -175,7 +175,8 @@ impl<'a> Fit<'a> {
         };
         let queries: Vec<_> =
             terms.searches().into_iter().filter(is_covered).map(|search| search.query).collect();
-        let rows = (!queries.is_empty()).then(|| words::wanted(index.tokenizer(), &queries))?;
+        let mut rows = (!queries.is_empty()).then(|| words::wanted(index.tokenizer(), &queries))?;
+        rows.fields = index.fields.iter().map(|field| field.path.clone()).collect();
         let (mut choices, mut start, mut end, mut gap) = (Vec::new(), Vec::new(), Vec::new(), None);
         if rows.whole.is_empty() && !rows.prefix.is_empty() {
             // The overflow rows come first.

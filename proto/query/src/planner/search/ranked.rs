@@ -32,18 +32,22 @@ fn score_of(rank: &[u8]) -> Option<u64> {
 impl Selection {
     /// The stages that together find the rows which `sort` asks for.
     pub fn stages(&self, sort: &wire::Sort) -> Vec<Stage<'_>> {
-        let Some(highest) = self.score_max.filter(|_| !sort.counts && !self.has_branches()) else {
+        let Some(highest) = self.score_max.filter(|_| !self.has_branches()) else {
             return vec![Stage { selection: Cow::Borrowed(self), score_max: None }];
         };
-        let score_max = sort.after.as_deref().and_then(score_of).unwrap_or(highest).min(highest);
-        let with_prefix = highest.saturating_sub(WHOLE);
         let stage = |mut selection: Self, score_max| {
             selection.scan.reverse = true;
-            Stage { selection: Cow::Owned(selection), score_max: Some(score_max) }
+            Stage { selection: Cow::Owned(selection), score_max }
         };
+        if sort.counts {
+            // It cannot end early. But in this order no tie displaces a document, so few are read.
+            return vec![stage(self.clone(), None)];
+        }
+        let score_max = sort.after.as_deref().and_then(score_of).unwrap_or(highest).min(highest);
+        let with_prefix = highest.saturating_sub(WHOLE);
         match self.of_whole_words().filter(|_| score_max > with_prefix) {
-            Some(whole) => vec![stage(whole, score_max), stage(self.clone(), with_prefix)],
-            None => vec![stage(self.clone(), score_max)],
+            Some(whole) => vec![stage(whole, Some(score_max)), stage(self.clone(), Some(with_prefix))],
+            None => vec![stage(self.clone(), Some(score_max))],
         }
     }
 

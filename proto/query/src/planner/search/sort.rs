@@ -3,7 +3,9 @@
 //! A document's rank is the encoding of its sort keys and then its key, as in an index on those fields. It does not
 //! depend on the shard, nor on how the document was found.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use borough_proto::data::decimal::Decimal;
 use borough_proto::limits::{INDEX_FIELDS_MAX, PAGE_BYTES_MAX, QUERY_ROWS_MAX, SORT_RANK_BYTES_MAX};
@@ -152,6 +154,38 @@ impl Sorter {
         // Without its terminator, the position comes before the ranks of all lower ones, unless a key has a zero byte.
         let least = score.to_be_bytes().into_iter().chain(position.iter().copied()).map(|byte| !byte);
         least.ge(cut.iter().copied()) && !position.iter().skip(ID_AT).any(|&byte| byte == 0)
+    }
+
+    /// Whether the document at this position need not be read, because none of these scores would put it among the rows.
+    /// It is then counted if it is known to match.
+    pub fn passes_over(&mut self, scores: RangeInclusive<u64>, position: &[u8], is_match: bool) -> bool {
+        let is_passed = (is_match || !self.sort.counts) && !self.may_want(scores, position);
+        self.count += u64::from(is_passed && is_match);
+        is_passed
+    }
+
+    fn may_want(&self, scores: RangeInclusive<u64>, position: &[u8]) -> bool {
+        let Some((key, later_keys)) = self.sort.keys.split_first() else { return self.wants(position) };
+        if !key.by_match {
+            return true;
+        }
+        let (least, most) = scores.into_inner();
+        let (first, last) = if key.descending { (!most, !least) } else { (least, most) };
+        // How the rank with this start compares with `other`, as far as it is known. The rest is as in `add`.
+        let compare = |place: u64, other: &[u8]| {
+            let (start, rest) = other.split_first_chunk::<8>()?;
+            match place.cmp(&u64::from_be_bytes(*start)) {
+                Ordering::Equal if !later_keys.is_empty() => None,
+                Ordering::Equal if key.descending => {
+                    Some(position.iter().chain(&[0]).map(|byte| !byte).cmp(rest.iter().copied()))
+                }
+                Ordering::Equal => Some(position.cmp(rest)),
+                order => Some(order),
+            }
+        };
+        let to_cut = self.best.cut.as_deref().and_then(|cut| compare(first, cut));
+        let to_after = self.sort.after.as_deref().and_then(|after| compare(last, after));
+        to_cut.is_none_or(Ordering::is_lt) && to_after.is_none_or(Ordering::is_gt)
     }
 
     pub(super) fn add<'a>(

@@ -12,8 +12,9 @@ use super::fit::Fit;
 use super::planner::KeyOrder;
 use super::scope::{Access, Scope};
 use super::terms::Terms;
-use super::{BY_KEY, SORTED, Search, Selection, advice};
+use super::{BY_KEY, Refinement, SORTED, Search, Selection, advice, picker_of};
 use crate::Expression;
+use crate::language::words::Ranking;
 
 /// How `orderBy` names the quality of the match.
 pub(super) const MATCH: &str = "MATCH";
@@ -92,6 +93,27 @@ pub fn has_terms_of(select: &wire::Select, index: &wire::IndexInfo) -> bool {
         |filter: Expression| filter.searches().iter().all(|used| used.search.query.is_split_alike());
     select.words.as_ref().is_none_or(|words| words.tokenizer == index.tokenizer)
         || Expression::parse(&select.filter).is_ok_and(is_split_alike)
+}
+
+impl Refinement {
+    /// How `rows` rank a document, and what is left to do once they have shown its words and its score.
+    /// `paths` are as for [`Self::with_paths`].
+    pub fn by_rows(
+        &self,
+        rows: &wire::WordRows,
+        tokenizer: wire::Tokenizer,
+        paths: &[String],
+    ) -> (Ranking, Self) {
+        let divided = self.filter.as_ref().map(|filter| filter.by_rows(rows, tokenizer));
+        let (ranking, filter) = divided.unwrap_or_else(|| (Ranking::new(rows), None));
+        let picker = picker_of(filter.as_ref(), paths);
+        (ranking, Self { filter, scored: None, picker, ..self.clone() })
+    }
+
+    /// Whether the matches are sorted by how well they match.
+    pub fn is_scored(&self) -> bool {
+        self.scored.is_some()
+    }
 }
 
 impl<'a> Scope<'a> {
