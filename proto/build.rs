@@ -47,6 +47,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.Command.subscription_task")
         .boxed(".borough.v1.DataReply.result.subscription")
         .boxed(".borough.v1.Command.index_task")
+        .boxed(".borough.v1.Backfill.claims")
+        .boxed(".borough.v1.StepReply.unfinished")
         .boxed(".borough.v1.Command.change_task")
         .type_attribute(".borough.v1.Txn", "#[derive(PartialOrd, Ord)]")
         .type_attribute(".borough.v1.DocumentKey", "#[derive(PartialOrd, Ord)]")

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_node_storage::store::snapshot::Instance;
+use borough_proto::ClusterMap;
 use borough_proto::wire::{self, Fault};
 use borough_state::index::{HiddenSearch, Index, with_released_claims};
 use futures::future::join_all;
@@ -25,8 +26,8 @@ const SEARCH_PAUSE: Pause = Pause { times: 100, min: Duration::from_secs(5), max
 /// The shortest step, so that a request behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
 const LONG_STEP_DOCUMENTS: usize = 4000;
-/// Without requests a build takes this many overlapping steps before it looks for them again.
-const STEPS_AT_ONCE: u32 = 4;
+/// A step's claims stay locked in the other shards until it ends, and count against their limit of locks.
+const REMOTE_STEP_DOCUMENTS: usize = 1000;
 /// Without requests, the builds of this many collections of a shard start together. Most collections of a large catalog
 /// need only one step, and every report and catalog change in the meantime costs work for each open build.
 const COLLECTIONS_AT_ONCE: usize = 64;
@@ -95,7 +96,7 @@ async fn build(node: &Arc<Node>) {
             // The list may be long, and `define` builds the empty ones meanwhile.
             let Some(index) = leader.machine().indexes.load().by_id(index.info.id).cloned() else { continue };
             let key = (leader.id(), index.info.id);
-            let mut size = before.remove(&key).unwrap_or_else(|| step_size(&index.info));
+            let mut size = before.remove(&key).unwrap_or_else(|| step_size(&leader.map(), &index.info));
             worked |= take_turn(&node.admission, &leader, &index, &mut size).await;
             sizes.insert(key, size);
         }
@@ -133,31 +134,32 @@ async fn start(builds: &[(Leader, Arc<Index>)]) {
     }
 }
 
-fn step_size(info: &wire::IndexInfo) -> StepSize {
-    StepSize::new(if info.has_claims() {
-        // A step with claims writes to every shard, however few documents it has.
-        backfill::STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
-    } else if info.reference.is_some() || info.has_many_rows() {
+fn step_size(map: &ClusterMap, info: &wire::IndexInfo) -> StepSize {
+    let is_remote = backfill::has_remote_claims(map, info);
+    // A step with remote claims writes to every shard, however few documents it has.
+    let least = if is_remote { backfill::STEP_DOCUMENTS } else { SHORT_STEP_DOCUMENTS };
+    let most = if info.reference.is_some() || info.has_many_rows() {
         // The next documents may have far more rows than the last (I8).
-        SHORT_STEP_DOCUMENTS..=backfill::STEP_DOCUMENTS
+        backfill::STEP_DOCUMENTS
+    } else if is_remote {
+        REMOTE_STEP_DOCUMENTS
     } else {
-        SHORT_STEP_DOCUMENTS..=LONG_STEP_DOCUMENTS
-    })
+        LONG_STEP_DOCUMENTS
+    };
+    StepSize::new(least..=most)
 }
 
 /// Returns whether there was a step to take.
 async fn take_turn(admission: &Admission, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
     let (pacer, started) = (&admission.pacer, Instant::now());
     let allowance = pacer.allowance();
-    let (mut documents, mut count) = (size.within(allowance.step()), 1);
-    if !(allowance.has_requests || index.info.has_claims()) {
-        (documents, count) = (documents.max(backfill::STEP_DOCUMENTS), STEPS_AT_ONCE);
-    }
+    let least = if allowance.has_requests { 0 } else { backfill::STEP_DOCUMENTS };
+    let documents = size.within(allowance.step()).max(least);
     let running = leader.machine().index_steps.read().await;
-    let worked = logged(Box::pin(backfill::steps(leader, index, documents, count)).await);
+    let worked = logged(Box::pin(backfill::step(leader, index, documents)).await);
     drop(running);
     if worked {
-        size.record(documents, started.elapsed() / count);
+        size.record(documents, started.elapsed());
         pacer.idle_after(started).await;
     }
     worked

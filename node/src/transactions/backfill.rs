@@ -1,19 +1,23 @@
 //! A leader's part in building and dropping indexes.
 
+mod claiming;
+
 use std::sync::Arc;
 
 use borough_net::exchange::confirm::SHARDS_AT_ONCE_MAX;
 use borough_node_storage::fault::crash;
 use borough_node_storage::fault::defect::{self, Defect};
 use borough_proto::ShardId;
+use borough_proto::cluster::format::Feature;
 use borough_proto::wire::index_task::Task;
 use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, Fault, IndexState, OpStatus};
 use borough_state::index::{Index, next_backfill, violations};
 use borough_state::txn;
 use bytes::Bytes;
-use futures::future::{join, join_all, try_join_all};
+use futures::future::{join_all, try_join_all};
 
+pub(crate) use self::claiming::has_remote_claims;
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
 
@@ -119,39 +123,32 @@ pub(crate) async fn drop_global(host: &impl Host, index: u32) -> Result<(), Faul
 /// # Errors
 /// When a shard does not answer.
 pub async fn step(host: &impl Host, index: &Arc<Index>, documents_max: usize) -> Result<bool, Fault> {
-    Box::pin(steps(host, index, documents_max, 1)).await
-}
-
-/// [`step`], but a build takes up to `count` steps, and reads each of them while the one before is applied.
-pub(crate) async fn steps(
-    host: &impl Host,
-    index: &Arc<Index>,
-    documents_max: usize,
-    count: u32,
-) -> Result<bool, Fault> {
-    assert!(count == 1 || !index.info.has_claims(), "{count} steps at once would skip claims");
     if index.dropped {
         return propose_task(host, Task::Drop(index.info.id)).await.map(|_| true);
     }
     if index.built || is_paused(host, index) || has_older_prepares(host, index) {
         return Ok(false);
     }
-    let scanned = Arc::clone(index);
-    let (mut step, documents) =
-        scan(host, move |storage| next_backfill(&storage.space, &scanned, documents_max)).await?;
-    if index.info.unique || (index.info.global && !defect::has(Defect::BuildSkipsGlobalRows)) {
-        step.duplicates = reindex(host, index, documents, OpStatus::Taken).await?;
+    let has_claims = index.info.unique || (index.info.global && !defect::has(Defect::BuildSkipsGlobalRows));
+    // The documents in its `duplicates` have yet to take their claims.
+    let unfinished = if !host.map().has(Feature::BulkBackfill) {
+        let scanned = Arc::clone(index);
+        let (step, documents) =
+            scan(host, move |storage| next_backfill(&storage.space, &scanned, documents_max)).await?;
+        Some(wire::Backfill { duplicates: if has_claims { documents } else { Vec::new() }, ..step })
+    } else if has_claims {
+        Box::pin(claiming::step(host, index, documents_max)).await?
+    } else {
+        Some(index.next_step(documents_max))
+    };
+    if let Some(mut step) = unfinished {
+        let unclaimed = std::mem::take(&mut step.duplicates);
+        for documents in unclaimed.chunks(STEP_DOCUMENTS) {
+            let taken = Box::pin(reindex(host, index, documents.to_vec(), OpStatus::Taken)).await?;
+            step.duplicates.extend(taken);
+        }
+        propose_task(host, Task::Backfill(step)).await?;
     }
-    for _ in 1..count {
-        let Some(cursor) = step.through.clone() else { break };
-        let ahead = Index { cursor, ..Index::clone(index) };
-        let reading = scan(host, move |storage| next_backfill(&storage.space, &ahead, documents_max));
-        let (proposed, read) = Box::pin(join(propose_task(host, Task::Backfill(step)), reading)).await;
-        proposed?;
-        crash::reached("backfill-step");
-        step = read?.0;
-    }
-    propose_task(host, Task::Backfill(step)).await?;
     crash::reached("backfill-step");
     Ok(true)
 }

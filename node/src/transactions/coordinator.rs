@@ -120,7 +120,14 @@ struct Coordinator<'h, H> {
 }
 
 /// Tells participants that inquire to keep waiting, until it is dropped.
-struct RunningGuard<H: Host>(H, Vec<Txn>);
+pub(super) struct RunningGuard<H: Host>(H, Vec<Txn>);
+
+impl<H: Host> RunningGuard<H> {
+    pub(super) fn new(host: &H, txns: Vec<Txn>) -> Self {
+        host.machine().locks.running.lock().extend(&txns);
+        Self(host.clone(), txns)
+    }
+}
 
 impl<H: Host> Drop for RunningGuard<H> {
     fn drop(&mut self) {
@@ -238,12 +245,11 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 .map_err(|_| Fault::new(FaultCode::Contended, why).with_outcome(Outcome::NotApplied))?;
         }
         let distributed = self.attempts().filter(|attempt| !attempt.prepares.is_empty());
-        let running = RunningGuard(self.host.clone(), distributed.map(|attempt| attempt.txn).collect());
+        let running = RunningGuard::new(self.host, distributed.map(|attempt| attempt.txn).collect());
         // The commit would be refused, and its prepares would delay the transactions that the split waits for.
         if !running.1.is_empty() && self.host.machine().is_quiet() {
             return Err(quiescing());
         }
-        self.host.machine().locks.running.lock().extend(&running.1);
         let result = self.prepare_and_commit().await;
         // When the commit is in doubt, the participants inquire and the log decides.
         if !result.as_ref().is_err_and(|fault| fault.outcome() != Outcome::NotApplied) {

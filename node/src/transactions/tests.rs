@@ -4,6 +4,7 @@
 //! are late, duplicated or lost. Only these tests catch the planted defects `no-fence`, `finish-any-version`,
 //! `propose-half`, `copy-replaces` and `trust-clocks`.
 
+mod builds;
 mod cases;
 mod cluster;
 mod fairness;

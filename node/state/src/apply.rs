@@ -253,7 +253,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Step::Raise(raise) => self.raise(raise)?,
             Step::Sweep(sweep) => self.sweep(sweep)?,
             Step::Measure { is_requested } => self.measure_collections(is_requested)?,
-            Step::Index(task) => self.index_task(task)?,
+            Step::Index(task) => self.index_task(task, replies)?,
             Step::Subscription(task) => replies.push(self.subscription_task(task)?),
             Step::Enqueue => self.enqueue_changes()?,
             Step::Changes(task) => self.change_task(task)?,

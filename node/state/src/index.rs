@@ -1,6 +1,7 @@
 //! A shard's indexes and document counts. Definitions are part of its state, so that apply never reads the map (I5).
 
 pub mod audit;
+mod backfill;
 mod coverage;
 mod inherit;
 mod misfits;
@@ -19,13 +20,14 @@ use borough_proto::wire;
 use bytes::Bytes;
 use prost::Message;
 
+pub use backfill::{next_backfill, next_remote_claims};
 pub use query::{Cursor, Watch};
 pub(crate) use references::{Cascaded, Notes};
 pub use references::{HiddenSearch, Survey};
 pub(crate) use rows::owner_of_row;
 pub use select::{Merge, Selector};
 pub use tally::Tallies;
-pub use tasks::{next_backfill, progress, released_claims, violations, with_released_claims};
+pub use tasks::{progress, released_claims, violations, with_released_claims};
 
 use borough_node_storage::store::StoreError;
 

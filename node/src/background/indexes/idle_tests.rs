@@ -4,7 +4,6 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
 use borough_node_storage::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
-use borough_proto::ClusterMap;
 use borough_proto::cluster::format;
 use borough_state::document_key;
 use borough_state::tests::put;

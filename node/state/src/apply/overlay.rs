@@ -74,6 +74,16 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         self.change(key, Some(value));
     }
 
+    /// Puts many distinct keys outside a unit. Sorting them once costs less than a search for each.
+    pub fn put_all(&mut self, records: Vec<(Bytes, Bytes)>) {
+        assert!(!self.in_unit, "{} records could not be rolled back", records.len());
+        self.changed_bytes += records.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        if let Some(changed) = &mut self.changed {
+            changed.extend(records.iter().map(|(key, _)| key.clone()));
+        }
+        self.changes.append(&mut records.into_iter().map(|(key, value)| (key, Some(value))).collect());
+    }
+
     pub fn remove(&mut self, key: Bytes) {
         self.change(key, None);
     }

@@ -33,7 +33,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 self.store_index(Index { info, defined_at: self.entry.index, ..Index::default() });
             }
         }
-        task.step.clone().map_or(Ok(()), |step| self.index_task(&wire::index_task::Task::Backfill(step)))
+        task.step
+            .clone()
+            .map_or(Ok(()), |step| self.index_task(&wire::index_task::Task::Backfill(step), &mut Vec::new()))
     }
 
     /// Continues each open build where the sources were, or starts it again unless all of them had completed it.

@@ -93,14 +93,19 @@ impl<'a> ParsedKey<'a> {
         (key.into(), record.encode_to_vec().into())
     }
 
-    /// The changes of the claims that `row` needs.
+    /// The keys of the claims that `row` needs.
+    pub fn claims(&self, index: &IndexInfo, row: &Placed) -> impl Iterator<Item = wire::DocumentKey> {
+        claims_of_row(index, self.id, self.sort, row)
+    }
+
+    /// The changes of those claims.
     pub fn changes(&self, index: &IndexInfo, row: &Placed, kind: Kind) -> Vec<wire::ValueChange> {
         let change = |claim| wire::ValueChange {
             claim: Some(claim),
             owner: keys::parse_key(self.key),
             kind: kind.into(),
         };
-        claims_of_row(index, self.id, self.sort, row).map(change).collect()
+        self.claims(index, row).map(change).collect()
     }
 }
 
@@ -249,10 +254,14 @@ impl<V: View + ?Sized> Apply<'_, V> {
         }
         let changes = subject.changes(index, row, Kind::Released);
         for claim in changes.iter().flat_map(|change| &change.claim) {
-            self.overlay
-                .put(keys::released(&keys::stored_key(claim)), self.entry.index.encode_to_vec().into());
+            self.release(&keys::stored_key(claim));
         }
         self.unit.changes.extend(changes);
+    }
+
+    /// Queues a claim for the leader's cleanup.
+    pub(super) fn release(&mut self, claim: &[u8]) {
+        self.overlay.put(keys::released(claim), self.entry.index.encode_to_vec().into());
     }
 
     pub(super) fn add_to_count(&mut self, counter: u32, documents: i64) -> Result<(), StoreError> {

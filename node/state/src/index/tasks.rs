@@ -1,70 +1,29 @@
-//! Defining, backfilling and dropping indexes. These entries share the log with writes, so no write can slip past a build.
+//! The tasks that define, build and drop indexes. Their entries share the log with writes, so no write can slip past a build.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use borough_node_storage::store::{KeyRange, StoreError};
+use borough_node_storage::store::StoreError;
 use borough_proto::cluster::key::hash_id;
 use borough_proto::wire;
 use borough_proto::wire::index_task::Task;
-use borough_query::index::row::Placed;
+use borough_proto::wire::step_reply::State;
 use bytes::Bytes;
 use prost::Message;
 
-use super::references::Finder;
-use super::rows::ParsedKey;
 use super::{Index, number};
-use crate::apply::bytes_u64;
 use crate::documents::read;
-use crate::documents::record::Record;
-use crate::reshard::Phase;
+use crate::txn::state_of;
 use crate::{Apply, View, keys};
 
 /// How many records of a dropped index one entry removes. All replicas must agree on this number.
 const DROP_KEYS_MAX: usize = 1000;
-/// Bytes of documents after which the leader ends a backfill step.
-const STEP_BYTES_MAX: usize = 2 << 20;
 /// How many violations a shard reports by name.
 const EXAMPLES_MAX: usize = 100;
 /// Values of `w` records.
-const DUPLICATE: Bytes = Bytes::from_static(b"d");
+pub(super) const DUPLICATE: Bytes = Bytes::from_static(b"d");
 pub(super) const BAD_VALUE: Bytes = Bytes::from_static(b"v");
-
-impl Index {
-    /// The documents that the backfill has yet to read.
-    fn remaining(&self) -> KeyRange {
-        let (first, end) = keys::collection_range(self.info.collection);
-        (if self.cursor.is_empty() { first } else { Bound::Excluded(self.cursor.clone()) }, end)
-    }
-}
-
-/// The next backfill step, and the keys of its documents: at most `limit`.
-///
-/// # Errors
-/// [`StoreError`] of the engine.
-pub fn next_backfill<V: View + ?Sized>(
-    view: &V,
-    index: &Index,
-    limit: usize,
-) -> Result<(wire::Backfill, Vec<Bytes>), StoreError> {
-    let mut step = wire::Backfill { index: index.info.id, after: index.cursor.clone(), ..Default::default() };
-    let (mut documents, mut bytes) = (Vec::new(), 0);
-    // Each document has many rows.
-    let limit = if index.info.has_many_rows() { limit.div_ceil(5) } else { limit };
-    // Every few bytes of text may give a row.
-    let bytes_max = if index.info.has_words() { STEP_BYTES_MAX / 16 } else { STEP_BYTES_MAX };
-    for entry in view.scan(index.remaining(), false) {
-        if documents.len() >= limit || bytes >= bytes_max {
-            step.through = documents.last().cloned();
-            break;
-        }
-        let (key, record) = entry?;
-        bytes += record.len();
-        documents.push(key);
-    }
-    Ok((step, documents))
-}
 
 /// Up to `limit` documents after the key `after` that violate an index, each with whether it is a duplicate.
 ///
@@ -147,7 +106,12 @@ pub fn progress<V: View + ?Sized>(
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    pub(crate) fn index_task(&mut self, task: &Task) -> Result<(), StoreError> {
+    /// `replies` are those to the entry's units. A backfill that is unfinished adds its own.
+    pub(crate) fn index_task(
+        &mut self,
+        task: &Task,
+        replies: &mut Vec<wire::UnitReply>,
+    ) -> Result<(), StoreError> {
         let find = |id| self.shard.indexes.by_id(id).map(|index| Index::clone(index));
         match task {
             Task::Define(info) => {
@@ -168,7 +132,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 }
                 Ok(())
             }
-            Task::Backfill(step) => find(step.index).map_or(Ok(()), |index| self.backfill(index, step)),
+            Task::Backfill(step) => {
+                let Some(index) = find(step.index) else { return Ok(()) };
+                let has_committed = replies.iter().any(|reply| state_of(reply) == State::Committed);
+                if let Some(unfinished) = self.backfill(index, step, has_committed)? {
+                    let step =
+                        wire::StepReply { unfinished: Some(Box::new(unfinished)), ..Default::default() };
+                    replies.push(wire::UnitReply { step: Some(Box::new(step)), ..Default::default() });
+                }
+                Ok(())
+            }
             Task::Repaired(repaired) => {
                 find(repaired.index).map_or(Ok(()), |index| self.clear_violations(index, &repaired.documents))
             }
@@ -201,56 +174,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
             index.info.closed = true;
             self.store_index(index);
         }
-    }
-
-    fn backfill(&mut self, mut index: Index, step: &wire::Backfill) -> Result<(), StoreError> {
-        let (start, end) = index.remaining();
-        let range = (start, step.through.clone().map_or(end, Bound::Included));
-        let within = step
-            .through
-            .as_ref()
-            .is_none_or(|key| keys::parse_collection(key) == Some(index.info.collection));
-        if index.built || index.dropped || index.cursor != step.after || !within || read::is_empty(&range) {
-            return Ok(());
-        }
-        // A target's documents may be outdated, and only its sources can tell whether they fit.
-        let lists = self.header.phase() != Phase::Filling;
-        let (mut finder, mut orphans) = (Finder::for_listing(), BTreeSet::new());
-        let rows = self.overlay.first(range, usize::MAX, |key, record| {
-            let (subject, record) = (ParsedKey::parse(&key)?, Record::decode(&record)?);
-            if lists && self.is_orphan(&index.info, &key, &record, &mut finder)? {
-                orphans.insert(key.clone());
-            }
-            index.bytes += bytes_u64(record.body.len());
-            let entries = |rows: Vec<Placed>| {
-                rows.iter().map(|row| subject.entry(&index.info, row, record.expires_ms)).collect::<Vec<_>>()
-            };
-            let entry = subject.rows(&index.info, &record).map(entries);
-            Ok((key, entry))
-        })?;
-        if index.is_counter() {
-            self.add_to_count(index.info.id, i64::try_from(rows.len()).unwrap_or(i64::MAX))?;
-        }
-        let duplicates: BTreeSet<_> = step.duplicates.iter().collect();
-        for (document, entry) in rows {
-            let is_misfit = (lists && entry.is_err()) || orphans.contains(&document);
-            if is_misfit || duplicates.contains(&document) {
-                let key = keys::scoped(keys::VIOLATION, index.info.id, &document);
-                // A reference lists orphans on both sides of its backfill.
-                let was_listed = index.info.reference.is_some() && self.overlay.get(&key)?.is_some();
-                self.overlay.put(key, if is_misfit { BAD_VALUE } else { DUPLICATE });
-                index.violations += u64::from(!was_listed);
-            }
-            for (key, value) in entry.unwrap_or_default() {
-                self.overlay.put(key, value);
-            }
-        }
-        self.store_index(Index {
-            cursor: step.through.clone().unwrap_or_default(),
-            built: step.through.is_none(),
-            ..index
-        });
-        Ok(())
     }
 
     fn clear_violations(&mut self, mut index: Index, documents: &[Bytes]) -> Result<(), StoreError> {

@@ -41,34 +41,37 @@ pub fn drop_superseded(changes: &mut Vec<ValueChange>) {
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Writes the claims and returns those that belong to other documents. A closed index has no conflicts.
+    /// Writes the claims and returns those that belong to other documents.
     pub(super) fn claim(&mut self, claims: &[wire::Claim]) -> Result<Vec<wire::Claim>, StoreError> {
         let mut conflicts = Vec::new();
         for claim in claims {
             let key = claim.key.as_ref().filter(|key| is_well_formed(&key.id, key.sort.as_deref()));
             let (Some(key), Some(owner)) = (key, &claim.owner) else { continue };
-            let is_open = !self.shard.indexes.closed().contains(key.collection);
-            let (key, body) = (keys::stored_key(key), Bytes::from(owner.encode_to_vec()));
-            match self.stored(&key)? {
-                Some(old) if is_open && old.body != body && old.version != claim.replaces => {
-                    conflicts.push(wire::Claim {
-                        key: claim.key.clone(),
-                        owner: claim_owner(&old.body),
-                        replaces: old.version,
-                    })
-                }
-                // Even the same owner's claim is rewritten: its new version stops takeovers and cleanups that saw a release.
-                old => {
-                    let record = Record {
-                        flags: CLAIM,
-                        version: self.header.position(self.entry.index, 0),
-                        expires_ms: None,
-                        body,
-                    };
-                    self.replace(key, old.as_ref(), Some(&record))?;
-                }
+            if let Some(other) = self.claim_for(owner, keys::stored_key(key), claim.replaces)? {
+                let (key, owner) = (claim.key.clone(), claim_owner(&other.body));
+                conflicts.push(wire::Claim { key, owner, replaces: other.version });
             }
         }
         Ok(conflicts)
+    }
+
+    /// Writes the claim under `key`, or returns that of another document, unless it has the version `replaces`. A closed
+    /// index has no conflicts.
+    pub(crate) fn claim_for(
+        &mut self,
+        owner: &wire::DocumentKey,
+        key: Bytes,
+        replaces: u64,
+    ) -> Result<Option<Record>, StoreError> {
+        let is_closed =
+            keys::parse_collection(&key).is_some_and(|id| self.shard.indexes.closed().contains(id));
+        let (old, body) = (self.stored(&key)?, Bytes::from(owner.encode_to_vec()));
+        if !is_closed && old.as_ref().is_some_and(|old| old.body != body && old.version != replaces) {
+            return Ok(old);
+        }
+        // Even the same owner's claim is rewritten: its new version stops takeovers and cleanups that saw a release.
+        let version = self.header.position(self.entry.index, 0);
+        let record = Record { flags: CLAIM, version, expires_ms: None, body };
+        self.replace(key, old.as_ref(), Some(&record)).map(|()| None)
     }
 }

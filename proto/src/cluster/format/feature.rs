@@ -78,6 +78,8 @@ pub enum Feature {
     ExtendedIndexes,
     /// An index build proceeds in rounds that the catalog numbers.
     BuildRounds,
+    /// Apply ends a backfill step by its limits, and takes the claims of its documents.
+    BulkBackfill,
     /// The operation of an index build records the index's name.
     NamedBuilds,
     /// A rule or an index records the format that defined it, and keeps the meaning that it had there.
@@ -262,6 +264,7 @@ impl Feature {
             Self::TextBounds
             | Self::DefinitionHistory
             | Self::RestoredPages
+            | Self::BulkBackfill
             | Self::RecordedRestores
             | Self::UnicodeFolding
             | Self::WordFields
