@@ -209,8 +209,6 @@ pub struct BatchWrite<T> {
     items: Vec<Item>,
     /// The first fault of the caller's, told when awaited.
     fault: Option<Error>,
-    /// Each request has the whole deadline.
-    renews_deadline: bool,
     kind: PhantomData<fn(&T)>,
 }
 
@@ -259,19 +257,7 @@ impl<I: Into<String>, S: Into<String>> From<(I, S)> for ItemKey {
 impl<T> BatchWrite<T> {
     pub(crate) fn new(core: Core, collection: String) -> Self {
         let call = core.write(format!("batch write {collection}"));
-        Self {
-            core,
-            call,
-            collection,
-            items: Vec::new(),
-            fault: None,
-            renews_deadline: false,
-            kind: PhantomData,
-        }
-    }
-
-    pub(crate) fn deadline_of_each_request(self, deadline: Duration) -> Self {
-        Self { renews_deadline: true, ..self.deadline(deadline) }
+        Self { core, call, collection, items: Vec::new(), fault: None, kind: PhantomData }
     }
 
     call_options!();
@@ -357,18 +343,18 @@ impl<T> BatchWrite<T> {
 
     /// What the write added last leaves vanishes after this long.
     pub fn ttl(self, ttl: Duration) -> Self {
-        self.expiry(Some(ttl_text(ttl)))
+        self.expiry(ttl_text(ttl))
     }
 
     /// What the write added last leaves never expires.
     pub fn no_ttl(self) -> Self {
-        self.expiry(Some(no_ttl_text()))
+        self.expiry(no_ttl_text())
     }
 
-    pub(crate) fn expiry(mut self, ttl: Option<String>) -> Self {
+    fn expiry(mut self, ttl: String) -> Self {
         match self.items.last_mut() {
             Some(item) if !matches!(item.action, ItemAction::Delete | ItemAction::Restore { .. }) => {
-                item.ttl = ttl
+                item.ttl = Some(ttl)
             }
             Some(_) | None => self.misused("ttl", "a put, patch, add or update"),
         }
@@ -400,7 +386,7 @@ impl<T> IntoFuture for BatchWrite<T> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { core, call, collection, items, fault, renews_deadline, .. } = self;
+        let Self { core, call, collection, items, fault, .. } = self;
         Box::pin(async move {
             if let Some(fault) = fault {
                 return Err(fault);
@@ -408,7 +394,7 @@ impl<T> IntoFuture for BatchWrite<T> {
             if items.is_empty() {
                 return Ok(Vec::new());
             }
-            let until = (!renews_deadline).then(|| Instant::now() + call.deadline);
+            let until = Instant::now() + call.deadline;
             let mut replies = Box::pin(send(&core, &call, &collection, &items)).await?;
             costly::resend(&core, &call, &collection, &items, &mut replies, until).await;
             let results = replies.into_iter().zip(&items);

@@ -55,11 +55,7 @@ impl Core {
 
     /// A write, under a new key: one key for one logical write, whatever becomes of its attempts.
     pub fn write(&self, operation: String) -> Call {
-        // The time comes first, which keeps a shard's new keys together in its engine. `Uuid::now_v7` would also count up
-        // within a millisecond, and leave only 32 bits to guess.
-        let random = || uuid::Uuid::new_v7(uuid::Timestamp::now(uuid::NoContext));
-        let key = self.inner.keys.then(|| format!("{RANDOM_PREFIX}{}", random().simple()));
-        Call { idempotency_key: key, ..self.read(operation) }
+        Call { idempotency_key: self.inner.keys.then(random_key), ..self.read(operation) }
     }
 
     pub fn data(&self) -> &Transport {
@@ -74,6 +70,13 @@ impl Core {
             Transport::Direct(_) => self.inner.admin.as_ref(),
         }
     }
+}
+
+/// An idempotency key that no other request has.
+pub(crate) fn random_key() -> String {
+    // The time comes first, which keeps a shard's new keys together in its engine. `Uuid::now_v7` would also count up
+    // within a millisecond, and leave only 32 bits to guess.
+    format!("{RANDOM_PREFIX}{}", uuid::Uuid::new_v7(uuid::Timestamp::now(uuid::NoContext)).simple())
 }
 
 /// A handle to a cluster. Cheap to clone, safe to share; connections are kept and reused.

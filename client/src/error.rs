@@ -388,11 +388,13 @@ impl Error {
     }
 
     /// The error of a [`WriteMany`](crate::WriteMany) that this has stopped after `count` documents.
-    pub(crate) fn stopping(self, stopped_at: Option<ItemKey>, count: u64) -> Self {
+    pub(crate) fn stopping(self, count: u64) -> Self {
+        let named = self.problem().and_then(|problem| problem.stopped_at.as_ref());
+        let stopped_at = named.map(|key| ItemKey { id: key.id.clone(), sort: key.sort.clone() });
         if count > 0 || self.outcome() != Outcome::NotApplied {
             return Self::Incomplete { count, stopped_at, source: Box::new(self) };
         }
-        match self.refusal().filter(|refusal| stopped_at.is_some() && is_from_borough(&refusal.problem)) {
+        match self.refusal().filter(|_| stopped_at.is_some()) {
             Some(refusal) => Self::from_refusal(Refusal { stopped_at, ..refusal.clone() }),
             None => self,
         }

@@ -18,14 +18,14 @@ use crate::transport::{BatchItem, Call};
 /// Leaves room for a hash and a position in the 256 bytes of a key.
 const KEY_PREFIX_BYTES_MAX: usize = 200;
 
-/// Replaces the refusals among `replies`. Without `until`, each request has the deadline of `call`.
+/// Replaces the refusals among `replies`.
 pub(super) async fn resend(
     core: &Core,
     call: &Call,
     collection: &str,
     items: &[Item],
     replies: &mut [BatchItem],
-    until: Option<Instant>,
+    until: Instant,
 ) {
     let deletes: Vec<_> = items.iter().map(|item| matches!(item.action, ItemAction::Delete)).collect();
     for (position, item) in items.iter().enumerate() {
@@ -33,7 +33,7 @@ pub(super) async fn resend(
             continue;
         }
         let again = Call {
-            deadline: until.map_or(call.deadline, |until| until.saturating_duration_since(Instant::now())),
+            deadline: until.saturating_duration_since(Instant::now()),
             idempotency_key: call.idempotency_key.as_deref().map(|key| key_of_item(key, position)),
             ..call.clone()
         };

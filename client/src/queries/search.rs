@@ -42,7 +42,7 @@ pub struct Search<T> {
     pub(crate) core: Core,
     pub(crate) call: Call,
     pub(crate) collection: String,
-    partition: Option<String>,
+    pub(crate) partition: Option<String>,
     conditions: Vec<String>,
     pub(crate) request: QueryRequest,
     kind: PhantomData<fn() -> T>,
@@ -315,11 +315,6 @@ impl<T> Search<T> {
     /// such as the misspelled `stauts != "paid"`, unless [`Self::strict`] is false.
     pub fn delete_many(self) -> WriteMany {
         WriteMany::new(self, None)
-    }
-
-    /// Whether the caller has asked for a whole partition or collection.
-    pub(crate) fn names_its_scope(&self) -> bool {
-        self.partition.is_some() || self.request.scan == Some(true)
     }
 
     /// All conditions as one.

@@ -329,6 +329,23 @@ impl Transport {
         either!(self.delete_all(call, collection, id, request))
     }
 
+    /// Finds the matches of a write by filter, which changes nothing, or runs one of its steps.
+    pub async fn write_many(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: &http_api::WriteManyRequest,
+    ) -> Result<http_api::WriteManyReply> {
+        check_scope(call, collection, partition)?;
+        let _writing = call.cache.as_deref().filter(|_| request.step.is_some()).map(Cache::writing_any);
+        match self {
+            Self::Rest(rest) => rest.write_many(call, collection, partition, request).await,
+            #[cfg(feature = "direct")]
+            Self::Direct(_) => Err(Error::NeedsRouter { operation: call.operation.clone() }),
+        }
+    }
+
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
         check_collection(&call.operation, collection)?;
         check_items(call, keys.len(), limits::BATCH_ITEMS_MAX)?;

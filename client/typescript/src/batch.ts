@@ -168,8 +168,8 @@ async function writePart(call: Call, part: Part, key: string | undefined): Promi
   }
 }
 
-/** Returns each write's result or error. `renew` gives a write that is sent again a deadline of its own. */
-export async function writeAll(call: Call, ops: readonly Op[], renew = () => call): Promise<unknown[]> {
+/** Returns each write's result or error. */
+export async function writeAll(call: Call, ops: readonly Op[]): Promise<unknown[]> {
   const results: unknown[] = [];
   const repeated = call.unknown;
   let stopped = false;
@@ -190,10 +190,9 @@ export async function writeAll(call: Call, ops: readonly Op[], renew = () => cal
         !depends(op, other.op) || (at < n ? !stopped : isBoroughError(done[at], "write-too-costly"));
       // The writes shared a budget of work. The refusal is stored with the key, so no earlier attempt can still apply.
       if (part.writes.length > 1 && isBoroughError(result, "write-too-costly") && part.writes.every(allows)) {
-        const again = renew();
-        again.unknown = repeated;
+        call.unknown = repeated;
         // The key depends on no other write's result, so a repeat of the batch uses the same one.
-        [result] = await writePart(again, { ...part, writes: [write] }, again.partKey(parts.length + position));
+        [result] = await writePart(call, { ...part, writes: [write] }, call.partKey(parts.length + position));
       }
       results[position] = result;
       if (!isBoroughError(result)) continue;

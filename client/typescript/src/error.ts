@@ -45,6 +45,7 @@ export interface Problem {
   rule?: string;
   limit?: number;
   op?: number;
+  stoppedAt?: { id: string; sort?: string };
 }
 
 export class BoroughError extends Error {
@@ -129,12 +130,12 @@ const PREFIX = "urn:borough:problem:";
 /** The error that a router's problem stands for, or `undefined` if `body` is something else. */
 export function fromProblem(operation: string, body: unknown): BoroughError | undefined {
   const problem = (body ?? {}) as Problem;
-  const { type, status, detail, outcome, field, index, rule, op } = problem;
+  const { type, status, detail, outcome, field, index, rule, op, stoppedAt } = problem;
   if (typeof type !== "string" || !type.startsWith(PREFIX) || !(status >= 400)) return undefined;
   const code = type.slice(PREFIX.length);
   return new BoroughError(code, `${operation}: ${detail} (${code})`, {
     outcome: outcome === "not-applied" ? outcome : "unknown",
-    ...{ status, problem, field, index, rule, op },
+    ...{ status, problem, field, index, rule, op, stoppedAt },
   });
 }
 

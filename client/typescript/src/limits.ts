@@ -30,8 +30,6 @@ export const TAILS_MAX = 16;
 export const PAGE_SIZE_MAX = 1000;
 /** The keys that one iteration of a query remembers. */
 export const SEEN_KEYS_MAX = 1_000_000;
-/** A request may update 60 MiB in one shard, and a document may have 1 MiB. */
-export const WRITE_PAGE_SIZE = 50;
 /** A program does not arrive by chance at a stored number that reads with this many digits. */
 export const TELLING_DIGITS = 15;
 

@@ -155,9 +155,9 @@ export class Cursor<I> implements AsyncIterable<I> {
   }
 }
 
-function toPage<I>(body: unknown, convert: (item: WireItem) => I, warned?: Set<string>): Page<I> {
+function toPage<I>(body: unknown, convert: (item: WireItem) => I): Page<I> {
   const page = { ...(body as Page<I>), items: itemsOf(body).map(convert) };
-  warn(page, warned);
+  warn(page);
   expect(page.nextPageToken === undefined || typeof page.nextPageToken === "string");
   return page;
 }
@@ -186,13 +186,7 @@ export function list<T>(core: Core, collection: string, options: ListOptions): C
   return new Cursor(load, options);
 }
 
-export function query<T, R>(
-  core: Core,
-  collection: string,
-  options: QueryOptions<T, unknown, unknown>,
-  headers?: Record<string, string>,
-  warned?: Set<string>,
-): Cursor<Doc<R>> {
+export function query<T, R>(core: Core, collection: string, options: QueryOptions<T, unknown, unknown>): Cursor<Doc<R>> {
   checkOptions("query", options, [...PAGE, ...RANGE, "where", "orderBy", "fields", "expand", "skip", "totalSize", "scan", "explain", "strict"]);
   const { where, start, end, orderBy, fields, expand, skip, totalSize, scan, explain, strict } = options;
   const path = `${scope(collection, options)}:query`;
@@ -200,9 +194,9 @@ export function query<T, R>(
   const load: Load<Doc<R>> = (pageSize, pageToken, first) =>
     send(readCall(core, `query ${collection}`, options), {
       path,
-      headers: headers ?? readHeaders(options),
+      headers: readHeaders(options),
       body: stringifyJson({ ...fixed, pageSize, pageToken, totalSize: first && totalSize }),
-      decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive), warned),
+      decode: ({ body }) => toPage(body, (item) => toDoc<R>(item, core.revive)),
     });
   // No write changes a key. A scan is in the order of the keys, and so is an unsorted collection that is ordered by `id`.
   const isScan = !fixed.orderBy && (scan === true || !fixed.filter);

@@ -30,8 +30,8 @@ pub use bench::BenchArgs;
 pub use borough_proto::text::secret::Secret;
 pub use borough_transfer::cli::{ExportArgs, ImportArgs, Target};
 pub use data::{
-    CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, GetArgs, Key, ListArgs, PatchArgs, PutArgs,
-    QuotaArgs, UpdateArgs, WriteArgs,
+    CollectionCommand, CreateArgs, DeleteAllArgs, DeleteArgs, DeleteManyArgs, GetArgs, Key, ListArgs,
+    Matches, PatchArgs, PutArgs, QuotaArgs, UpdateArgs, UpdateManyArgs, WriteArgs,
 };
 pub(crate) use data::{quota, ttl};
 pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
@@ -151,8 +151,12 @@ pub enum Command {
     Patch(PatchArgs),
     /// Change a document's fields, counters and arrays in one write, or create it
     Update(UpdateArgs),
+    /// Change all documents that match a filter
+    UpdateMany(UpdateManyArgs),
     /// Delete a document
     Delete(DeleteArgs),
+    /// Delete all documents that match a filter; asks first on a terminal
+    DeleteMany(DeleteManyArgs),
     /// Delete all documents of one id; asks first on a terminal
     DeleteAll(DeleteAllArgs),
     /// List or query documents, one per line

@@ -28,7 +28,7 @@ mod text;
 
 use cli::{Cli, ClusterCommand, Command};
 use commands::cluster::{check, events, hot_keys, operations, repair_time, revive, status};
-use commands::data::{aggregate, documents, import, query, watch};
+use commands::data::{aggregate, documents, import, many, query, watch};
 use commands::schema::{apply, collections, indexes, references, subscriptions};
 use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, sink, tokens};
 use exit::Failure;
@@ -195,6 +195,8 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Put(args) => failing(documents::put(args)),
         Command::Patch(args) => failing(documents::patch(args)),
         Command::Update(args) => failing(documents::update(args)),
+        Command::UpdateMany(args) => failing(many::update(args)),
+        Command::DeleteMany(args) => failing(many::delete(args)),
         Command::DeleteAll(args) => failing(documents::delete_all(args)),
         Command::Delete(args) => failing(documents::delete(args)),
         Command::List(args) => failing(documents::list(args)),

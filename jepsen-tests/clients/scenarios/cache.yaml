@@ -57,6 +57,8 @@
     - {call: *stale, expect: {ok: {document: {n: 8}}}}
     - call: {op: transact, id: $a, writes: [{op: add, collection: docs, field: n, amount: 1}]}
     - {call: *stale, expect: {ok: {document: {n: 9}}}}
+    - call: {with: *add, op: update_many, where: [[id, "=", $a]]}
+    - {call: *stale, expect: {ok: {document: {n: 10}}}}
     - call: {op: delete, collection: docs, id: $a}
     - {call: *stale, expect: {ok: null}}
     - call: {op: create, collection: docs, document: {id: $a, n: 1}}

@@ -1,25 +1,34 @@
-# Writes to all documents that match a filter. They are not atomic, so their errors say how far they came.
+# Writes to all documents that match a filter. The first request finds them, and the others are its steps.
 
 - name: an update that moves documents ahead in the index changes each once
   catches: no-key
+  each:
+    fault: [lose-reply, cut-body, deadline-exceeded, hold-request]
   steps:
-    - &many {store: {counters: [{for: [110], repeat: {id: $#, tag: $, n: "#"}}]}}
+    - store: {counters: [{for: [110], repeat: {id: $#, tag: $, n: "#"}}]}
     - call: &raise {op: update_many, collection: counters, where: &tagged [[tag, "=", $]], field: n, amount: 1000}
-      faults_to: &writes ":(batchWrite|transact)"
-      faults: [lose-reply, pass, cut-body]
+      faults: [<fault>, pass, <fault>]
       expect: {ok: 110}
     - stored: {counters: {$0000: {n: 1000}, $0099: {n: 1099}, $0109: {n: 1109}}}
+
+- name: all steps are sent, and their counts add up
+  steps:
+    - store: {counters: [{for: [2100], repeat: {id: $#, tag: $, n: "#"}}]}
+    - {call: *raise, faults: [pass, pass, lose-reply], expect: {ok: 2100}}
+    - stored: {counters: {$0000: {n: 1000}, $1050: {n: 2050}, $2099: {n: 3099}}}
+    - call: &delete {op: delete_many, collection: counters, where: *tagged}
+      faults: [pass, pass, &refused {do: unauthorized, always: true}]
+      expect: {error: {type: unauthorized, outcome: unknown}}
 
 - name: a document that has changed is written only if it still matches
   each:
     write:
-      - {name: update, call: *raise, after: {$a: {n: 7}, $b: {n: 1007}, $c: {n: 1001}}}
-      - {name: delete, call: {op: delete_many, collection: counters, where: *tagged}, after: {$a: {n: 7}, $b: null, $c: null}}
+      - {name: update, call: *raise, after: {$a: {n: 7}, $b: {n: 1007}, $c: {n: 1000}}}
+      - {name: delete, call: *delete, after: {$a: {n: 7}, $b: null, $c: null}}
   steps:
     - store: {counters: [{id: $a, tag: $, n: 1}, {id: $b, tag: $, n: 1}, {id: $c, tag: $, n: 1}]}
     - call: <write.call>
-      faults_to: *writes
-      faults: [{first: [{store: {counters: [{id: $a, tag: $other, n: 7}, {id: $b, tag: $, n: 7}]}}]}]
+      faults: [{then: [{store: {counters: [{id: $a, tag: $other, n: 7}, {id: $b, tag: $, n: 7}, {id: $c, tag: $, n: 0}]}}]}]
       expect: {ok: 2}
     - stored: {counters: <write.after>}
 
@@ -32,50 +41,41 @@
   steps:
     - store: {$people: [{id: a, team: x, name: Ann, n: 1}, {id: b, team: x, name: Ben, n: 1}]}
     - call: {with: <write.call>, collection: $people, where: [[team, "=", x], [name, "=", ann]]}
-      faults_to: ":batchWrite"
-      faults: [{for: [2, 5], repeat: {first: [{store: {$people: [{id: a, team: x, name: Ann, n: "#"}]}}]}}]
+      faults: [{then: [{store: {$people: [{id: a, team: x, name: ANN, n: 4}]}}]}]
       expect: {ok: 1}
     - call: {with: <write.call>, collection: $people, where: [[team, "=", x], [name, "!=", ann]]}
-      faults_to: ":batchWrite"
-      faults:
-        - first: [{store: {$people: [{id: b, team: x, name: Ben, n: 2}]}}]
-        - first: [{store: {$people: [{id: b, team: x, name: ANN, n: 3}]}}]
+      faults: [{then: [{store: {$people: [{id: b, team: x, name: ANN, n: 3}]}}]}]
       expect: {ok: 0}
     - stored: {$people: {a: <write.after>, b: {n: 3}}}
 
-- name: a document that keeps changing is written, or else named
+- name: a document that keeps changing is written
   schema: {collections: {$people: {with: *people, requirePreconditions: true}}}
   steps:
     - call: {with: &put {op: put, collection: $people, id: a, document: {team: x, name: Ann}}, if_absent: true}
-    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", ann]], deadline_ms: 1000}
-      faults: &overtaken [{to: ":batchWrite", always: true, first: [{meanwhile: {with: *put, if_match: "*"}}]}]
-      expect: {error: {type: precondition-failed, outcome: not-applied, id: a}}
-    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", Ann]]}
-      faults: *overtaken
+    - call: {op: delete_many, collection: $people, where: [[team, "=", x], [name, "=", ann]]}
+      faults: [{to: ":deleteMany", always: true, first: [{meanwhile: {with: *put, if_match: "*"}}]}]
       expect: {ok: 1}
 
-- name: a document that others move to an earlier page is still found
+- name: only a step can leave the outcome unknown
   steps:
-    - *many
-    - call: *raise
-      faults_to: *writes
-      faults: [pass, {first: [{store: {counters: [{id: $0070, tag: $, n: 0}]}}]}]
-      expect: {ok: 110}
-    - stored: {counters: {$0000: {n: 1000}, $0070: {n: 1000}}}
+    - &one {store: {counters: [{id: $a, tag: $, n: 1}]}}
+    - {call: *raise, faults: [lose-reply, *refused], expect: {error: {outcome: not-applied}}}
+    - {call: *raise, faults: [pass, *refused], expect: {error: {outcome: not-applied}}}
+    - stored: {counters: {$a: {n: 1}}}
+    - {call: *raise, faults: [pass, lose-reply, *refused], expect: {error: {outcome: unknown, count: 0, key: null}}}
+    - stored: {counters: {$a: {n: 1001}}}
 
 - name: a failure halfway has the count, and an unknown outcome
   steps:
-    - *many
-    - call: {op: delete_many, collection: counters, where: *tagged}
-      faults: [{to: ":query"}, {do: unauthorized, to: ":query", always: true}]
-      expect: {error: {outcome: unknown, count: 50}}
-    - stored: {counters: {$0049: null, $0050: {n: 50}}}
+    - store: {counters: [{id: $a, tag: $, n: 2}, {id: $b, tag: $, n: 3}]}
+    - call: &lower {with: *raise, amount: -3}
+      expect: {error: {type: rule-violation, outcome: unknown, count: 1, id: $a, key: null}}
+    - stored: {counters: {$a: {n: 2}, $b: {n: 0}}}
 
 - name: a broken rule is named, and is not applied if nothing else was
   steps:
-    - store: {counters: [{id: $a, tag: $, n: 1}]}
-    - call: {with: *raise, amount: -2}
-      faults_to: *writes
-      faults: [lose-reply]
+    - *one
+    - call: *lower
+      faults: [pass, lose-reply]
       expect: {error: {type: rule-violation, rule: positive, outcome: not-applied, id: $a}}
     - stored: {counters: {$a: {n: 1}}}

@@ -244,12 +244,14 @@ def from_problem(operation: str, problem: Any, *, if_absent: bool = False) -> Bo
     kind = _BY_TYPE.get(name) or class_of(status)
     if kind is PreconditionFailed and if_absent:
         kind = AlreadyExists
+    key = problem.get("stoppedAt")
     return kind(
         f"{operation}: {problem['detail']} ({status} {name})",
         outcome="not-applied" if problem["outcome"] == "not-applied" else "unknown",
         status=status,
         type=name,
         problem=problem,
+        stopped_at=key and ((key["id"], key["sort"]) if "sort" in key else key["id"]),
         **{member: problem.get(member) for member in ("field", "index", "rule", "limit", "op")},
     )
 

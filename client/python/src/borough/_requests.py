@@ -142,6 +142,20 @@ def delete_step(op: Op, is_first: bool) -> Request[tuple[Deletion, bool]]:
     return Request(plain.operation, "POST", target, read, body, headers, write=True, changes=[op.id])
 
 
+def write_many(path: str, members: Mapping[str, bytes], step: str | None) -> Request[tuple[int, list[str]]]:
+    """With an idempotency key and no `step`, it only finds the matches."""
+
+    def read(reply: Reply) -> tuple[int, list[str]]:
+        body = reply.json()
+        warn_of_mistakes(body)
+        return expect(int, body["count"]), [expect(str, later) for later in expect(list, body["steps"])]
+
+    verb = "update" if "update" in members else "delete"
+    operation = f"{verb} many in {path[4:]}"
+    body = bounded(operation, join({**members, **encoded(step=step)}), wire.BATCH_BYTES_MAX)
+    return Request(operation, "POST", f"{path}:{verb}Many", read, body, write=step is not None)
+
+
 def aggregate(path: str, members: Mapping[str, bytes], headers: Mapping[str, str]) -> Request[list[Group]]:
     def read(reply: Reply) -> list[Group]:
         body = reply.json()

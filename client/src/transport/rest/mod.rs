@@ -13,7 +13,7 @@ use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::{
     AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, Count, DeleteAllRequest,
     DeleteInStepsRequest, Deletion, Page, QueryPage, QueryRequest, ReadKey, Size, StepwiseDeletion,
-    TransactionOp, headers,
+    TransactionOp, WriteManyReply, WriteManyRequest, headers,
 };
 use bytes::Bytes;
 use http::Method;
@@ -27,6 +27,7 @@ pub(crate) use exchange::Rest;
 
 use super::cache::Found;
 use super::{Action, BatchOp, BatchReply, Call, Condition, Key, ListQuery, RawWritten, WriteRule, envelope};
+use crate::client::random_key;
 use crate::document::{Etag, RawDoc, parse_time};
 use crate::error::{Error, Refusal, Result};
 use crate::request::encode;
@@ -209,6 +210,28 @@ impl Rest {
         decoded(call, &self.exchange(call, &out).await?, Outcome::Applied)
     }
 
+    pub async fn write_many(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: &WriteManyRequest,
+    ) -> Result<WriteManyReply> {
+        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
+        let verb = if request.update.is_some() { "updateMany" } else { "deleteMany" };
+        let target = format!("/v1/{collection}{id}:{verb}");
+        let (out, outcome) = if request.step.is_some() {
+            (Outgoing::write(Method::POST, target).repeatable(), Outcome::Applied)
+        } else {
+            // With a key, the first request only finds the matches.
+            let key = header(call, "Idempotency-Key", &random_key())?;
+            let name = HeaderName::from_static(headers::IDEMPOTENCY_KEY);
+            (Outgoing::read(Method::POST, target).header(name, key), Outcome::NotApplied)
+        };
+        let out = out.json(encode(&call.operation, request)?);
+        decoded(call, &self.exchange(call, &out).await?, outcome)
+    }
+
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {
         let body = encode(&call.operation, &BatchGetRequest { ids: keys })?;
         let out = read(call, Method::POST, format!("/v1/{collection}:batchGet")).body(JSON, body);
@@ -259,23 +282,11 @@ impl Rest {
         call: &Call,
         collection: &str,
         partition: Option<&str>,
-        mut request: QueryRequest,
+        request: QueryRequest,
     ) -> Result<QueryPage> {
-        let preferences = request.any_order.then(|| {
-            let changes: Vec<_> = request.changes.iter().map(|path| encoded(path).to_string()).collect();
-            match request.strict.take() {
-                Some(false) => "any-order".to_owned(),
-                _ if request.deletes => "any-order, handling=strict, deletion".to_owned(),
-                _ => format!("any-order, handling=strict, changes={}", changes.join("&")),
-            }
-        });
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
-        let mut out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
+        let out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
             .json(encode(&call.operation, &request)?);
-        // Percent-encoded text is a valid header.
-        if let Some(preferences) = preferences.and_then(|text| HeaderValue::try_from(text).ok()) {
-            out = out.header(HeaderName::from_static("prefer"), preferences);
-        }
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
 

@@ -258,6 +258,60 @@ pub struct DeleteAllArgs {
     pub target: Target,
 }
 
+/// Which documents a write by filter changes.
+#[derive(Debug, Args)]
+pub struct Matches {
+    /// Collection name
+    pub collection: String,
+    /// As in `borough query`
+    #[arg(long, required_unless_present_any = ["partition", "scan"])]
+    pub filter: Option<String>,
+    /// Change only the items with this id
+    #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+    pub partition: Option<String>,
+    /// Start at this sort key
+    #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
+    pub start: Option<String>,
+    /// Stop before this sort key
+    #[arg(long, value_name = "SORT", requires = "partition", allow_hyphen_values = true)]
+    pub end: Option<String>,
+    /// Read the whole collection instead of an index
+    #[arg(long)]
+    pub scan: bool,
+    /// Refuse a likely mistake in the filter, such as a field that no document has
+    #[arg(long, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(value_name = "BOOL", default_value_t = true, default_missing_value = "true")]
+    pub strict: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Example:\n  borough update-many users --filter 'plan=\"free\"' '{\"add\":{\"credit\":5}}'"
+)]
+pub struct UpdateManyArgs {
+    #[command(flatten)]
+    pub matches: Matches,
+    /// As in `borough update`, but without if and orCreate
+    pub changes: String,
+    /// New time to live: 60 (seconds), 10m, 1h, 7d or none (default: keep the current expiry)
+    #[arg(long, value_parser = ttl_or_none)]
+    pub ttl: Option<String>,
+    #[command(flatten)]
+    pub target: Target,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough delete-many posts --filter 'draft=true' --scan")]
+pub struct DeleteManyArgs {
+    #[command(flatten)]
+    pub matches: Matches,
+    /// Do not ask for confirmation
+    #[arg(long, short)]
+    pub yes: bool,
+    #[command(flatten)]
+    pub target: Target,
+}
+
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough delete users 1")]
 pub struct DeleteArgs {

@@ -3,5 +3,6 @@
 pub mod aggregate;
 pub mod documents;
 pub mod import;
+pub mod many;
 pub mod query;
 pub mod watch;

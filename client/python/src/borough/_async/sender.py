@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
@@ -140,10 +140,7 @@ class Sender:
             found += await sender.run(call)
         return [document and typed(document, ref._codec) for ref, document in zip(refs, found, strict=True)]
 
-    async def batch_write(
-        self, ops: Sequence[Op], deadline: float, idempotency_key: str | None, renew: Callable[[], float] | None = None
-    ) -> list[Written[Any]]:
-        """`renew` gives a write that is sent again a deadline of its own."""
+    async def batch_write(self, ops: Sequence[Op], deadline: float, idempotency_key: str | None) -> list[Written[Any]]:
         seconds = deadline - time.monotonic()
         parts = batch.split(ops)
         results: dict[int, batch.Result] = {}
@@ -163,7 +160,7 @@ class Sender:
                     if not writes.may_resend(position, latest):
                         continue
                     # The key depends on no other write's result, so a repeat of the batch uses the same one.
-                    latest |= await self._write_part(alone, renew() if renew else deadline, key, len(parts) + position)
+                    latest |= await self._write_part(alone, deadline, key, len(parts) + position)
                 results |= latest
                 # Later writes must not overtake one that is still in flight, or that a repeat would apply.
                 stopped = any(batch.blocks(latest[position], last=position in last_writes) for position in writes.ops)
@@ -212,3 +209,28 @@ class Sender:
                     raise
                 total, number = total + deleted, number + 1
         return total
+
+    async def write_many(self, path: str, members: Mapping[str, bytes], timeout: Duration | None) -> int:
+        """Sends the steps that the cluster hands out. New ones come before those that wait."""
+        count = 0
+        steps: list[str | None] = [None]
+        try:
+            while steps:
+                request = requests.write_many(path, members, steps.pop())
+                try:
+                    changed, later = await self.write(request, self.settings.deadline(timeout), None)
+                finally:
+                    if self.settings.cache and request.write:
+                        self.settings.cache.wrote(None)
+                count += changed
+                steps += reversed(later)
+        except BoroughError as cause:
+            place = "" if cause.stopped_at is None else f" at {cause.stopped_at!r}"
+            message = f"{cause}; stopped{place} after changing {count} documents"
+            error = errors.unknown(cause, None) if count and cause.outcome == "not-applied" else cause
+            # No key covers the whole call.
+            error.args, error.count, error.idempotency_key = (message,), count, None
+            if error.outcome == "unknown":
+                error.retryable = False
+            raise error from error.__cause__
+        return count

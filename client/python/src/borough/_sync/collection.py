@@ -20,7 +20,6 @@ from .._json import ExactFloat, Json, encoded, expect, join, lossless, parser
 from .._ops import Changes, Edits, Numbers, Op, Ops, Ref
 from .._results import Deletion, Document, Item, Size, Written, typed
 from .._wire import OMITTED, Duration, Expand, Key, Ttl
-from .many import PAGE_SIZE, Many
 from .pages import Listing, Pages, Query, Paging
 from .partition import Partition
 from .runtime import Deferred, resolve, sleep
@@ -320,7 +319,8 @@ class Collection(Generic[T]):
         """
         if unexpected := changes.keys() - Edits.__annotations__.keys():
             raise TypeError(f"update_many() got an unexpected keyword argument {min(unexpected)!r}")
-        return self._write_many(self.ops.edit("_", ttl=ttl, **changes), where, partition, scan, strict, timeout)
+        change = {"update": join(self.ops.edit("_", **changes)._members)} | encoded(ttl=wire.ttl_text(ttl))
+        return self._write_many(change, where, partition, scan, strict, timeout)
 
     def delete_many(
         self,
@@ -336,19 +336,17 @@ class Collection(Generic[T]):
         Unless `strict=False`, both refuse a likely mistake, such as the misspelled `stauts != "paid"`. An update may
         test a field that it changes, although no document has it.
         """
-        return self._write_many(self.ops.delete("_"), where, partition, scan, strict, timeout)
+        return self._write_many({}, where, partition, scan, strict, timeout)
 
     def _write_many(
-        self, op: Op, where: Where, partition: str, scan: bool, strict: bool, timeout: Duration | None
+        self, change: dict[str, bytes], where: Where, partition: str, scan: bool, strict: bool, timeout: Duration | None
     ) -> int:
         condition, id = filter_text(where), wire.partition(partition)
         if where is None or (condition is None and id is None and not scan):
             message = "without a condition, every document would change; pass `{}` and `scan=True` to allow that"
             raise errors.InvalidRequest(message, count=0)
-        # A session would let a follower leave out recent documents.
-        latest = Collection(dataclasses.replace(self._sender, session=None), self.name, PLAIN)
-        query = latest.query(where, partition=partition, page_size=PAGE_SIZE, scan=scan, timeout=timeout)
-        return Many(self._sender, op, condition, timeout).run(query.select(), strict=strict)
+        members = encoded(filter=condition, scan=scan) | _strictness(strict) | change
+        return self._sender.write_many(self._path(partition), members, timeout)
 
     def query(
         self,

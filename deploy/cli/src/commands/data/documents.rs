@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use borough_client::{Client, Error, Json, Listing, Written};
+use borough_client::{Client, Edit, Error, Json, Listing, Written};
 use borough_proto::data::document::{DocumentError, inspect_unbounded};
 use borough_proto::rest::http_api::{Object, UpdateRequest};
 use borough_query::language::filter::parse_order;
@@ -123,12 +123,11 @@ pub async fn patch(args: PatchArgs) -> Result<()> {
 /// When the changes are malformed, or the cluster refuses them.
 pub(crate) async fn update(args: UpdateArgs) -> Result<()> {
     let client = client(&args.target)?;
-    let Object::<UpdateRequest>(request) =
-        serde_json::from_str(json(&args.changes)?.get()).context("invalid update")?;
+    let edit = edit(&args.changes)?;
     let Key { collection, id, sort } = &args.key;
     let update = match sort {
-        None => client.raw(collection).update(id, request.into()),
-        Some(sort) => client.sorted::<Json>(collection).update(id, sort, request.into()),
+        None => client.raw(collection).update(id, edit),
+        Some(sort) => client.sorted::<Json>(collection).update(id, sort, edit),
     };
     print_line(with_write_options!(update, args).await?.value.get())
 }
@@ -253,7 +252,7 @@ pub async fn count(args: CountArgs) -> Result<()> {
     print_line(&query.count().await?.to_string())
 }
 
-fn print_line(text: &str) -> Result<()> {
+pub(super) fn print_line(text: &str) -> Result<()> {
     print_data(&format!("{text}\n"))
 }
 
@@ -274,8 +273,14 @@ fn receipt(written: &Written) -> String {
     receipt.to_string()
 }
 
-fn ttl(text: &str) -> Result<Duration> {
+pub(super) fn ttl(text: &str) -> Result<Duration> {
     borough_proto::rest::http_api::parse_ttl(text).map(Duration::from_millis).map_err(anyhow::Error::msg)
+}
+
+pub(super) fn edit(argument: &str) -> Result<Edit> {
+    let Object::<UpdateRequest>(request) =
+        serde_json::from_str(json(argument)?.get()).context("invalid update")?;
+    Ok(request.into())
 }
 
 /// JSON from the argument itself, from `@FILE`, or from stdin (`-`).

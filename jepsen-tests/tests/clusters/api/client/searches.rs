@@ -75,6 +75,8 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
         matches!(docs.search().delete_many().await, Err(Error::Invalid(_))),
         "deleted without a condition"
     );
+    let skipping = all.clone().skip(1).delete_many().await;
+    ensure!(matches!(skipping, Err(Error::Invalid(_))), "{skipping:?}");
     check_eq!(all.delete_many().await?, 3);
     Box::pin(costly_and_copied(client, &format!("{name}-items"))).await
 }

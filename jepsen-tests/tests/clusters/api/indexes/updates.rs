@@ -338,6 +338,27 @@ async fn commands(http: &Http) -> Result<()> {
     borough(http, "delete-all typed", "", 2).await?.says("--collection")?;
     check_eq!(borough(http, "delete-all typed --all-collections", "", 0).await?.out, "{\"deleted\":1}\n");
     check_eq!(borough(http, "delete-all typed --collection users", "", 0).await?.out, "{\"deleted\":0}\n");
+    Box::pin(commands_by_filter(http)).await
+}
+
+async fn commands_by_filter(http: &Http) -> Result<()> {
+    borough(http, "collection create scores --sort-key", "", 0).await?;
+    for key in ["a/1", "a/2", "a/3", "b/1"] {
+        http.put(&format!("/v1/scores/{key}"), &json!({"n": 1})).expect(201).await?;
+    }
+    let raise = r#"{"add":{"n":1},"atMost":{"n":2}}"#;
+    let raised = borough(http, "update-many scores --partition a --start 2 --ttl 1h -", raise, 0).await?;
+    check_eq!(raised.out, "{\"updated\":2}\n");
+    let refused = borough(http, "update-many scores --partition a --end 3 -", raise, 1).await?;
+    refused.says("stopped at a/2 after changing 1 documents")?;
+
+    borough(http, "delete-many scores", "", 2).await?.says("--filter")?;
+    borough(http, "delete-many scores --scan --filter=", "", 1).await?.says("--filter is empty")?;
+    borough(http, "delete-many scores --filter n=2", "", 1).await?.says("add --scan")?;
+    borough(http, "delete-many scores --scan --filter stauts!=1", "", 1).await?.says("stauts")?;
+    check_eq!(borough(http, "delete-many scores --scan --filter n=2", "", 0).await?.out, "{\"deleted\":3}\n");
+    let lenient = borough(http, "delete-many scores --scan --filter stauts!=1 --strict=false", "", 0).await?;
+    check_eq!(lenient.out, "{\"deleted\":1}\n");
     Ok(())
 }
 
