@@ -56,7 +56,7 @@ pub mod subscriptions;
 pub mod tests;
 pub mod txn;
 
-use borough_node_storage::store::{KeyRange, Scan, Space, StoreError};
+use borough_node_storage::store::{KeyRange, Scan, Space, StoreError, Visited, Visitor, visit_scan};
 use borough_proto::cluster::format::Feature;
 use bytes::Bytes;
 use prost::Message;
@@ -92,6 +92,14 @@ pub trait View {
     /// Keys and values of `range` in key order, or in reverse.
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_>;
 
+    /// The same, but each record is only lent, so that an engine need not copy it.
+    ///
+    /// # Errors
+    /// [`StoreError`] of the engine.
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        visit_scan(self.scan(range, reverse), visitor)
+    }
+
     /// Apply reports the memory of its batch's changes here, as they grow.
     ///
     /// # Errors
@@ -108,6 +116,10 @@ impl<S: Space + ?Sized> View for S {
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
         Space::scan(self, range, reverse)
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        Space::visit(self, range, reverse, visitor)
     }
 }
 

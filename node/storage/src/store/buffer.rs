@@ -23,6 +23,7 @@ mod layers;
 mod merged;
 
 use std::collections::HashMap;
+use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 
@@ -32,8 +33,11 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use self::layers::{BufferBudget, Layers, weight};
 use self::merged::Merged;
+pub use self::merged::visit_merged;
 use super::slots::Slots;
-use super::{Batch, Engine, KeyRange, Pace, Scan, Sorted, Space, SpaceId, StoreError, is_empty_range};
+use super::{
+    Batch, Engine, KeyRange, Pace, Scan, Sorted, Space, SpaceId, StoreError, Visited, Visitor, is_empty_range,
+};
 use crate::keeper::Keeper;
 
 /// An engine whose spaces are buffered.
@@ -282,6 +286,15 @@ impl Space for BufferedSpace {
             Ok(buffered) => Box::new(Merged::new(buffered, self.inner.scan(range, reverse), reverse)),
             Err(error) => Box::new(std::iter::once(Err(error))),
         }
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        if is_empty_range(&range) {
+            return Ok(ControlFlow::Continue(()));
+        }
+        // First, as for a scan.
+        let buffered = self.readable("scan")?.copy(&range);
+        visit_merged(buffered, reverse, |below| self.inner.visit(range, reverse, below), visitor)
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

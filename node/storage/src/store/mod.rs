@@ -27,7 +27,7 @@ mod watched;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ use bytes::Bytes;
 
 use crate::keeper::Keeper;
 
-pub use self::buffer::BufferedEngine;
+pub use self::buffer::{BufferedEngine, visit_merged};
 pub use self::convert::{ConvertibleEngine, SpaceConversion};
 pub use self::fjall::FjallEngine;
 pub use self::memory::MemoryEngine;
@@ -94,6 +94,29 @@ impl Batch {
 /// Keys and values in key order (or reverse).
 pub type Scan<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), StoreError>> + Send + 'a>;
 
+/// Borrows each key and value of a [`Space::visit`], and says whether to go on.
+pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+
+/// `Break` if the visitor has ended the visit.
+pub type Visited = Result<ControlFlow<()>, StoreError>;
+
+/// Lends the items of `scan` to `visitor`.
+///
+/// # Errors
+/// The first one of `scan`.
+pub fn visit_scan(
+    scan: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
+    visitor: Visitor<'_>,
+) -> Visited {
+    for item in scan {
+        let (key, value) = item?;
+        if visitor(&key, &value).is_break() {
+            return Ok(ControlFlow::Break(()));
+        }
+    }
+    Ok(ControlFlow::Continue(()))
+}
+
 /// Steps that each verify a part of an engine's files. They yield the bytes read, or an error and the space that it
 /// concerns.
 pub type Verification = Box<dyn Iterator<Item = Result<usize, (SpaceId, StoreError)>> + Send>;
@@ -109,6 +132,14 @@ pub trait Space: Send + Sync + fmt::Debug + 'static {
 
     /// Live view of `range`: keys that are written while it runs may or may not be seen.
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_>;
+
+    /// Like [`Self::scan`], but only lends each record, which fjall then need not copy. `visitor` may read the space.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        visit_scan(self.scan(range, reverse), visitor)
+    }
 
     /// Applies all of `batch` atomically; readable on return, durable after [`Self::flush`].
     ///

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::gaps::Gaps;
-use super::{Batch, KeyRange, Scan, Space, StoreError};
+use super::{Batch, KeyRange, Scan, Space, StoreError, Visited, Visitor};
 
 /// Keys with their values, in key order.
 type Items = Vec<(Bytes, Bytes)>;
@@ -152,6 +152,10 @@ impl Space for VersionedSpace {
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
         self.gaps.scan(&*self.shared.space, range, reverse)
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        self.gaps.visit(&*self.shared.space, range, reverse, visitor)
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

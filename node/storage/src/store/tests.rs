@@ -8,7 +8,7 @@ mod purge;
 mod removal;
 
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,7 @@ use tempfile::TempDir;
 
 use super::{
     Batch, BufferedEngine, Engine, KeyRange, MemoryEngine, Sorted, Space, SpaceId, StoreError, Verification,
-    open_engine,
+    Visited, Visitor, open_engine,
 };
 use crate::config::{EngineKind, FjallSizes};
 
@@ -133,6 +133,17 @@ const ALL: KeyRange = (Bound::Unbounded, Bound::Unbounded);
 
 pub(crate) fn content(space: &dyn Space) -> Result<BTreeMap<Bytes, Bytes>, StoreError> {
     space.scan(ALL, false).collect()
+}
+
+/// The first records of a visit, which must say whether it was stopped.
+pub(crate) fn visited(limit: usize, visit: impl FnOnce(Visitor<'_>) -> Visited) -> Vec<(Bytes, Bytes)> {
+    let mut records = Vec::new();
+    let flow = visit(&mut |key: &[u8], value: &[u8]| {
+        records.push((bytes(key), bytes(value)));
+        if records.len() < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    assert_eq!(flow.unwrap().is_break(), records.len() == limit);
+    records
 }
 
 /// Incompressible, and different for each seed.
@@ -255,7 +266,12 @@ fn scan_honours_bounds_and_direction(fixture: Fixture) {
         [&b""[..], b"\0", b"\0\0", b"a", b"a\0", b"ab", b"b", b"\xfe", b"\xff", b"\xff\xff"]
             .map(bytes)
             .to_vec();
-    space.apply(batch(keys.iter().map(|key| put(key, key)))).unwrap();
+    // A buffer then has keys that are new, replaced and removed.
+    space.apply(batch(["\0", "a", "aa", "b", "z"].map(|key| put(key, key)))).unwrap();
+    space.apply(batch([put("b", "old")])).unwrap();
+    space.flush().unwrap();
+    let changed = keys.iter().filter(|key| **key != "a").map(|key| put(key, key));
+    space.apply(batch(changed.chain([removal("aa"), removal("z")]))).unwrap();
     let kinds: [fn(Bytes) -> Bound<Bytes>; 3] = [Bound::Included, Bound::Excluded, |_| Bound::Unbounded];
     let probes: Vec<Bytes> = keys.iter().cloned().chain([bytes("aa"), bytes("z")]).collect();
     for (low, high) in probes.iter().flat_map(|low| probes.iter().map(move |high| (low, high))) {
@@ -277,6 +293,12 @@ fn scan_honours_bounds_and_direction(fixture: Fixture) {
                 let found: Vec<Bytes> =
                     space.scan(range.clone(), reverse).map(|item| item.unwrap().0).collect();
                 assert_eq!(found, expected, "{range:?} reverse {reverse}");
+                for limit in [2, usize::MAX] {
+                    let first: Vec<_> =
+                        found.iter().take(limit).map(|key| (key.clone(), key.clone())).collect();
+                    let lent = visited(limit, |visitor| space.visit(range.clone(), reverse, visitor));
+                    assert_eq!(lent, first, "{range:?} reverse {reverse}");
+                }
                 expected.reverse();
             }
         }

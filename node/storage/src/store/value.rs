@@ -38,6 +38,11 @@ pub(crate) fn decode_whole<'a>(key: &[u8], stored: &'a [u8]) -> Result<&'a [u8],
     }
 }
 
+/// The payload of a value that [`decode`] has accepted.
+pub(super) fn payload(stored: &[u8]) -> &[u8] {
+    stored.get(HEADER_BYTES..).unwrap_or_default()
+}
+
 fn checksum(format: u8, key: &[u8], payload: &[u8]) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(key);

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::{Batch, KeyRange, Scan, Sorted, Space, StoreError};
+use super::{Batch, KeyRange, Scan, Sorted, Space, StoreError, Visited, Visitor};
 
 /// Keeps the first damage that was found in one replica.
 #[derive(Debug, Clone, Default)]
@@ -48,6 +48,10 @@ impl Space for Watched {
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
         Box::new(self.space.scan(range, reverse).map(|item| self.latch.watch(item)))
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        self.latch.watch(self.space.visit(range, reverse, visitor))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

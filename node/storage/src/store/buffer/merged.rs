@@ -6,12 +6,49 @@
 
 use std::cmp::Ordering;
 use std::iter::Peekable;
+use std::ops::ControlFlow;
 use std::vec;
 
 use bytes::Bytes;
 
 use super::layers::Changes;
-use crate::store::{Scan, StoreError};
+use crate::store::{Scan, StoreError, Visited, Visitor, visit_scan};
+
+/// Visits what `below` visits, with `changes` laid over it. Those must be in key order, and `None` removes a key.
+///
+/// # Errors
+/// Those of `below`.
+pub fn visit_merged(
+    mut changes: Vec<(Bytes, Option<Bytes>)>,
+    reverse: bool,
+    below: impl FnOnce(Visitor<'_>) -> Visited,
+    visitor: Visitor<'_>,
+) -> Visited {
+    if changes.is_empty() {
+        return below(visitor);
+    }
+    if reverse {
+        changes.reverse();
+    }
+    let mut changes = changes.into_iter().peekable();
+    let flow = below(&mut |key: &[u8], value: &[u8]| {
+        while let Some((changed, change)) =
+            changes.next_if(|(changed, _)| if reverse { **changed >= *key } else { **changed <= *key })
+        {
+            if let Some(change) = change {
+                visitor(&changed, &change)?;
+            }
+            if *changed == *key {
+                return ControlFlow::Continue(());
+            }
+        }
+        visitor(key, value)
+    })?;
+    if flow.is_break() {
+        return Ok(flow);
+    }
+    visit_scan(changes.filter_map(|(key, value)| Some(Ok((key, value?)))), visitor)
+}
 
 pub(super) struct Merged<'a> {
     buffered: Peekable<vec::IntoIter<(Bytes, Option<Bytes>)>>,

@@ -5,14 +5,14 @@
 //! discard the result and read again, because the replaced backing may have been outdated or already removed.
 
 use std::collections::HashSet;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::store::purge::Deletions;
-use crate::store::{Batch, KeyRange, Scan, Sorted, Space, SpaceId, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Sorted, Space, SpaceId, StoreError, Visited, Visitor};
 
 /// The lock order is `purging`, `writes`, `deletions`.
 #[derive(Debug)]
@@ -137,6 +137,25 @@ impl Space for ConvertibleSpace {
         Box::new(ResumingScan { backing, scan, range, reverse, last_key: None })
     }
 
+    fn visit(&self, mut range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        loop {
+            let backing = self.first.latest();
+            let (mut last_key, mut flow) = (None::<Vec<u8>>, ControlFlow::Continue(()));
+            let visited = backing.space.visit(range.clone(), reverse, &mut |key, value| {
+                if backing.is_replaced() {
+                    return ControlFlow::Break(());
+                }
+                key.clone_into(last_key.get_or_insert_default());
+                flow = visitor(key, value);
+                flow
+            });
+            if flow.is_break() || !backing.is_replaced() {
+                return visited;
+            }
+            resume_after(&mut range, reverse, last_key);
+        }
+    }
+
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {
         let mut writes = self.writes.lock();
         if let Some(detail) = writes.frozen.clone() {
@@ -176,6 +195,14 @@ impl Space for ConvertibleSpace {
     }
 }
 
+/// Leaves of `range` what follows the last key that was read, if there is one.
+fn resume_after((low, high): &mut KeyRange, reverse: bool, last_key: Option<Vec<u8>>) {
+    if let Some(last_key) = last_key {
+        let start = if reverse { high } else { low };
+        *start = Bound::Excluded(last_key.into());
+    }
+}
+
 /// A scan that resumes in the latest backing when its own is replaced.
 struct ResumingScan<'a> {
     backing: &'a Backing,
@@ -190,11 +217,7 @@ struct ResumingScan<'a> {
 impl ResumingScan<'_> {
     /// Starts a scan of the latest backing, over the keys that have not been returned yet.
     fn resume(&mut self) {
-        if let Some(last_key) = self.last_key.take() {
-            let (low, high) = &mut self.range;
-            let start = if self.reverse { high } else { low };
-            *start = Bound::Excluded(last_key.into());
-        }
+        resume_after(&mut self.range, self.reverse, self.last_key.take());
         let backing = self.backing.latest();
         self.scan = backing.space.scan(self.range.clone(), self.reverse);
         self.backing = backing;

@@ -333,6 +333,17 @@ fn handles_and_scans_follow_the_space_and_keep_no_deleted_file_open() {
     downs.extend(down.map(Result::unwrap));
     downs.reverse();
     assert!(ups == downs && ups == Vec::from_iter(expected.clone()));
+    for reverse in [false, true] {
+        let mut rest = space.scan(all(), reverse).map(Result::unwrap).collect::<Vec<_>>().into_iter();
+        let visited = space.visit(all(), reverse, &mut |key, value| {
+            assert_eq!(rest.next(), Some((bytes(key), bytes(value))));
+            if rest.len() == expected.len() / 2 {
+                rig.convert(if reverse { Fjall } else { Sled });
+            }
+            std::ops::ControlFlow::Continue(())
+        });
+        assert!(visited.unwrap().is_continue() && rest.next().is_none());
+    }
     assert_eq!(space.get(b"07").unwrap().as_ref(), expected.get(&bytes("07")));
 
     let deleted = || -> Vec<PathBuf> {

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::pool::Workers;
 use super::tree::Tree;
-use crate::store::{Batch, KeyRange, Scan, Sorted, Space, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Sorted, Space, StoreError, Visited, Visitor};
 
 pub(super) struct FjallSpace {
     pub tree: Arc<Tree>,
@@ -42,6 +42,10 @@ impl Space for FjallSpace {
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
         self.tree.scan(range, reverse)
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        self.tree.visit(range, reverse, visitor)
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

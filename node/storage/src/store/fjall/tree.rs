@@ -12,7 +12,7 @@ mod ingest;
 mod purge;
 
 use std::fmt;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock, Weak};
@@ -22,7 +22,7 @@ use bytes::Bytes;
 use lsm_tree::compaction::Factory;
 use lsm_tree::config::PinningPolicy;
 use lsm_tree::file::TABLES_FOLDER;
-use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter};
+use lsm_tree::{AbstractTree, AnyTree, Config, Guard as _, SeqNo, SequenceNumberCounter, Slice};
 use parking_lot::{Mutex, ReentrantMutex, ReentrantMutexGuard};
 
 use self::compact::{CompactionControl, Debt};
@@ -33,7 +33,9 @@ use super::{Fault, manifest, run, tables, tree_name};
 use crate::keeper::entries;
 use crate::store::files::{create_dir, sync_dir};
 use crate::store::value::{self, WHOLE};
-use crate::store::{Batch, KeyRange, Scan, Space, SpaceId, StoreError, is_empty_range, unsynced};
+use crate::store::{
+    Batch, KeyRange, Scan, Space, SpaceId, StoreError, Visited, Visitor, is_empty_range, unsynced,
+};
 
 /// Reads see the newest value of a key, and compactions keep no other.
 const NEWEST: SeqNo = SeqNo::MAX;
@@ -277,6 +279,44 @@ impl Tree {
         Ok(())
     }
 
+    /// The stored keys and values of `range`, whose checksums are verified. An error ends them.
+    fn records(
+        &self,
+        mut range: KeyRange,
+        reverse: bool,
+    ) -> impl Iterator<Item = Result<(Slice, Slice), StoreError>> + Send {
+        let meets_gap = !is_empty_range(&range) && gaps::cut(&self.gaps, &mut range, reverse);
+        let (mut cursor, mut last_error) = (None, meets_gap.then(|| self.gap_error()));
+        if !is_empty_range(&range) {
+            let high = match range.1 {
+                Bound::Unbounded => Bound::Excluded(gaps::KEY.to_vec()),
+                high => high.map(|key| stored(&key)),
+            };
+            let bounds = (range.0.map(|key| stored(&key)), high);
+            match self.read("scan", |open| Ok(open.tree.range::<Vec<u8>, _>(bounds, NEWEST, None))) {
+                Ok(opened) => cursor = Some(opened),
+                Err(error) => last_error = Some(error),
+            }
+        }
+        std::iter::from_fn(move || {
+            let Some(found) = cursor.as_mut() else { return last_error.take().map(Err) };
+            let record = self.read("scan", |_| {
+                let next = if reverse { found.next_back() } else { found.next() };
+                let Some(next) = next else { return Ok(None) };
+                let (key, stored) = next.into_inner()?;
+                value::decode_whole(unstored(&key), &stored)?;
+                Ok(Some((key, stored)))
+            });
+            match record {
+                Ok(Some(record)) => Some(Ok(record)),
+                end => {
+                    cursor = None;
+                    end.err().or(last_error.take()).map(Err)
+                }
+            }
+        })
+    }
+
     /// Call it after writes have added a table.
     fn note_table(&self) {
         self.pool.note_flush();
@@ -290,6 +330,10 @@ fn stored(key: &[u8]) -> Vec<u8> {
     [&[0_u8][..], key].concat()
 }
 
+fn unstored(key: &[u8]) -> &[u8] {
+    key.get(1..).unwrap_or_default()
+}
+
 impl Space for Tree {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
         if self.gaps.iter().any(|gap| gap.contains(key)) {
@@ -301,39 +345,21 @@ impl Space for Tree {
         })
     }
 
-    fn scan(&self, mut range: KeyRange, reverse: bool) -> Scan<'_> {
-        if !is_empty_range(&range) && gaps::cut(&self.gaps, &mut range, reverse) {
-            // What is left of the range has no gap.
-            return Box::new(self.scan(range, reverse).chain([Err(self.gap_error())]));
-        }
-        if is_empty_range(&range) {
-            return Box::new(std::iter::empty());
-        }
-        let high = match range.1 {
-            Bound::Unbounded => Bound::Excluded(gaps::KEY.to_vec()),
-            high => high.map(|key| stored(&key)),
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        let copy = |(key, stored): (Slice, Slice)| {
+            (Bytes::copy_from_slice(unstored(&key)), Bytes::copy_from_slice(value::payload(&stored)))
         };
-        let bounds = (range.0.map(|key| stored(&key)), high);
-        let mut cursor =
-            match self.read("scan", |open| Ok(open.tree.range::<Vec<u8>, _>(bounds, NEWEST, None))) {
-                Ok(cursor) => Some(cursor),
-                Err(error) => return Box::new(std::iter::once(Err(error))),
-            };
-        Box::new(std::iter::from_fn(move || {
-            let found = cursor.as_mut()?;
-            let item = self.read("scan", |_| {
-                let next = if reverse { found.next_back() } else { found.next() };
-                let Some(next) = next else { return Ok(None) };
-                let (key, stored) = next.into_inner()?;
-                let key = key.get(1..).unwrap_or_default();
-                let payload = value::decode_whole(key, &stored)?;
-                Ok(Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(payload))))
-            });
-            if !matches!(item, Ok(Some(_))) {
-                cursor = None;
+        Box::new(self.records(range, reverse).map(move |record| record.map(copy)))
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        for record in self.records(range, reverse) {
+            let (key, stored) = record?;
+            if visitor(unstored(&key), value::payload(&stored)).is_break() {
+                return Ok(ControlFlow::Break(()));
             }
-            item.transpose()
-        }))
+        }
+        Ok(ControlFlow::Continue(()))
     }
 
     fn apply(&self, batch: Batch) -> Result<(), StoreError> {

@@ -16,14 +16,14 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::mem;
-use std::ops::{Bound, Range};
+use std::ops::{Bound, ControlFlow, Range};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::store::{Batch, KeyRange, Scan, Space, StoreError};
+use crate::store::{Batch, KeyRange, Scan, Space, StoreError, Visited, Visitor};
 
 /// A range that is passed faster is not worth the extra seek. This is the time of a few hundred cached tombstones.
 const SLOW: Duration = Duration::from_micros(100);
@@ -31,6 +31,9 @@ const SLOW: Duration = Duration::from_micros(100);
 const BYTES_MAX: usize = 256 << 10;
 /// The size of a gap besides its keys.
 const GAP_BYTES: usize = 160;
+/// A visit reads the clock once for each *block* of this many records or bytes, which takes far less than [`SLOW`].
+const BLOCK_RECORDS: usize = 64;
+const BLOCK_BYTES: usize = 32 << 10;
 
 type Item = Result<(Bytes, Bytes), StoreError>;
 
@@ -92,12 +95,10 @@ impl Path {
     }
 
     /// The range must not be empty.
-    fn scan<'a>(&self, space: &'a dyn Space) -> Scan<'a> {
+    fn bounds(&self) -> KeyRange {
         let low = self.range.start.key().filter(|key| !key.is_empty()).cloned();
         let high = self.range.end.key().cloned();
-        let bounds =
-            (low.map_or(Bound::Unbounded, Bound::Included), high.map_or(Bound::Unbounded, Bound::Excluded));
-        space.scan(bounds, self.reverse)
+        (low.map_or(Bound::Unbounded, Bound::Included), high.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
     /// `key` must lie in the range.
@@ -268,6 +269,49 @@ impl Gaps {
         Box::new(Skipping { gaps: self, space, rest, part: None, last: Vec::new(), patience: self.slow })
     }
 
+    /// Like [`Space::visit`], without reading the gaps. A slow block is scanned again, which finds any gap in it.
+    pub(super) fn visit(
+        &self,
+        space: &dyn Space,
+        range: KeyRange,
+        reverse: bool,
+        visitor: Visitor<'_>,
+    ) -> Visited {
+        let (mut rest, mut patience) = (Path::new(range, reverse), self.slow);
+        // The block starts where `path` does, and ends at `key`.
+        let mut end_block = |path: &Path, key: Option<&[u8]>, started: Instant| {
+            if started.elapsed() < patience {
+                return;
+            }
+            let mut block = path.clone();
+            block.stop_at(key.map(Bytes::copy_from_slice).as_slice());
+            if !block.range.is_empty() {
+                self.scan(space, block.bounds(), reverse).take(BLOCK_RECORDS).for_each(drop);
+            }
+            // The time may have been the disk's or the visitor's, and then every block would be read twice.
+            patience = patience.saturating_mul(2);
+        };
+        loop {
+            let part = self.known.lock().next_part(&mut rest);
+            let Some(mut path) = part else { return Ok(ControlFlow::Continue(())) };
+            let (mut started, mut records, mut bytes) = (Instant::now(), 0, 0);
+            let flow = space.visit(path.bounds(), reverse, &mut |key, value| {
+                (records, bytes) = (records + 1, bytes + value.len());
+                let flow = visitor(key, value);
+                if records == BLOCK_RECORDS || bytes >= BLOCK_BYTES || flow.is_break() {
+                    end_block(&path, Some(key), started);
+                    path.start_after(key);
+                    (started, records, bytes) = (Instant::now(), 0, 0);
+                }
+                flow
+            })?;
+            if flow.is_break() {
+                return Ok(flow);
+            }
+            end_block(&path, None, started);
+        }
+    }
+
     /// Call it before `batch` is applied, and keep the result until then.
     pub(super) fn begin_write(&self, batch: &Batch) -> Writing<'_> {
         let puts = batch.changes.iter().filter(|(_, value)| value.is_some());
@@ -286,7 +330,7 @@ impl Gaps {
     fn seek<'a>(&self, space: &'a dyn Space, path: &Path) -> (Option<Item>, Scan<'a>, Duration) {
         let seek = self.known.lock().begin_seek(path.clone());
         let started = Instant::now();
-        let mut scan = path.scan(space);
+        let mut scan = space.scan(path.bounds(), path.reverse);
         let (first, cost) = (scan.next(), started.elapsed());
         let mut known = self.known.lock();
         if let Some(empty) = known.seeks.remove(&seek).and_then(|path| until(path, first.as_ref())) {

@@ -6,7 +6,7 @@ use std::thread;
 use proptest::prelude::*;
 
 use super::*;
-use crate::store::tests::{StopOnDrop, batch, id, put, removal};
+use crate::store::tests::{StopOnDrop, batch, id, put, removal, visited};
 use crate::store::{Engine, MemoryEngine};
 
 const ALL: KeyRange = (Bound::Unbounded, Bound::Unbounded);
@@ -34,6 +34,11 @@ impl Racing {
 
     fn keys(&self, range: KeyRange, reverse: bool, limit: usize) -> Vec<Bytes> {
         self.gaps.scan(self, range, reverse).take(limit).map(|item| item.unwrap().0).collect()
+    }
+
+    fn visited_keys(&self, range: KeyRange, reverse: bool, limit: usize) -> Vec<Bytes> {
+        let records = visited(limit, |visitor| self.gaps.visit(self, range, reverse, visitor));
+        records.into_iter().map(|(key, _)| key).collect()
     }
 
     fn stored(&self, range: KeyRange, reverse: bool) -> Vec<Bytes> {
@@ -95,13 +100,15 @@ proptest! {
             (changes(), prop::collection::vec(changes(), 0..3), range(), any::<bool>(), 0..12_usize),
             1..30,
         ),
+        visits: bool,
     ) {
         let space = Racing::new();
         for (pending, racing, range, reverse, limit) in rounds {
             let raced: Vec<_> = racing.iter().flat_map(|batch| &batch.changes).map(|it| it.0.clone()).collect();
             let writing = space.gaps.begin_write(&pending);
             *space.racing.lock() = racing;
-            let (mut found, mut expected) = (space.keys(range.clone(), reverse, limit), space.stored(range, reverse));
+            let read = if visits && limit > 0 { Racing::visited_keys } else { Racing::keys };
+            let (mut found, mut expected) = (read(&space, range.clone(), reverse, limit), space.stored(range, reverse));
             let ended = found.len() < limit;
             found.retain(|key| !raced.contains(key));
             expected.retain(|key| !raced.contains(key));
@@ -145,6 +152,18 @@ fn a_writer_finds_its_key_while_other_threads_scan() {
             space.apply(batch([removal(&key)])).unwrap();
         }
     });
+}
+
+#[test]
+fn a_visit_finds_the_gaps_in_all_of_its_blocks() {
+    for reverse in [false, true] {
+        let (space, count) = (Racing::new(), 2 * BLOCK_RECORDS + 5);
+        space.apply(batch((0..count).map(|number| put(number.to_be_bytes(), "")))).unwrap();
+        for _ in 0..2 {
+            assert_eq!(space.visited_keys(ALL, reverse, usize::MAX), space.stored(ALL, reverse));
+            assert_eq!(space.gaps.known.lock().gaps.len(), count + 1);
+        }
+    }
 }
 
 #[test]
