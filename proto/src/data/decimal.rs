@@ -50,7 +50,9 @@ impl Decimal {
 
     fn normalized(negative: bool, mut digits: Digits, exponent: i64) -> Option<Self> {
         let Some(first) = digits.iter().position(|&digit| digit != 0) else { return Some(Self::default()) };
-        digits.drain(..first);
+        if first > 0 {
+            digits.drain(..first);
+        }
         while digits.last() == Some(&0) {
             digits.pop();
         }
@@ -112,16 +114,21 @@ impl Decimal {
 /// A JSON number's sign, its digits, how many of them precede the point, and the text of its exponent.
 fn split(text: &str) -> Option<(bool, Digits, i64, &str)> {
     let (negative, text) = text.strip_prefix('-').map_or((false, text), |rest| (true, rest));
-    // Other JSON may be long, and is not searched.
-    text.bytes().next().filter(u8::is_ascii_digit)?;
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, "0"));
-    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_digits(whole) || !is_digits(fraction) {
-        return None;
+    let mut digits = Digits::new();
+    let mut rest = take_digits(text, &mut digits)?;
+    let point = i64::try_from(digits.len()).ok()?;
+    if let Some(fraction) = rest.strip_prefix('.') {
+        rest = take_digits(fraction, &mut digits)?;
     }
-    let digits = whole.bytes().chain(fraction.bytes()).map(|byte| byte - b'0').collect();
-    Some((negative, digits, i64::try_from(whole.len()).ok()?, exponent))
+    let exponent = if rest.is_empty() { "0" } else { rest.strip_prefix(['e', 'E'])? };
+    Some((negative, digits, point, exponent))
+}
+
+/// Appends the digits that `text` starts with, and returns what follows them. `None` if there are none.
+fn take_digits<'a>(text: &'a str, digits: &mut Digits) -> Option<&'a str> {
+    let before = digits.len();
+    text.bytes().take_while(u8::is_ascii_digit).for_each(|byte| digits.push(byte - b'0'));
+    text.get(digits.len() - before..).filter(|_| digits.len() > before)
 }
 
 impl Ord for Decimal {

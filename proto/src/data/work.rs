@@ -63,6 +63,10 @@ impl Work {
         Self { spent: Cell::new(0), max: Cell::new(ASK_EVERY), end: End::UnlessWanted(Box::new(is_wanted)) }
     }
 
+    pub fn has_budget(&self) -> bool {
+        matches!(self.end, End::AtBudget)
+    }
+
     pub fn spent(&self) -> u64 {
         self.spent.get()
     }
@@ -115,7 +119,7 @@ impl Work {
     }
 
     fn count(&self, text: &[u8], is_mark: impl Fn(u8) -> bool) -> usize {
-        if !matches!(self.end, End::AtBudget) {
+        if !self.has_budget() {
             return 0;
         }
         // Sums of one byte are vectorized.

@@ -31,10 +31,10 @@ impl<'a> Value<'a> {
             "true" => Some(Self::Boolean(true)),
             "false" => Some(Self::Boolean(false)),
             _ if !json.starts_with('"') => Decimal::parse(json).map(Self::Number),
-            _ if json.contains('\\') => {
-                serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Owned(text)))
-            }
-            _ => serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Borrowed(text))),
+            _ => match json.get(1..).and_then(|rest| rest.strip_suffix('"')).filter(|text| is_plain(text)) {
+                Some(text) => Some(Self::Text(Cow::Borrowed(text))),
+                None => serde_json::from_str(json).ok().map(|text| Self::Text(Cow::Owned(text))),
+            },
         }
     }
 
@@ -107,6 +107,12 @@ impl<'a> Value<'a> {
     }
 }
 
+/// Whether a JSON string has this text as it is. It has no early exit, so that it is vectorized.
+fn is_plain(text: &str) -> bool {
+    text.bytes().fold(0, |found, byte| found | u8::from((byte == b'"') | (byte == b'\\') | (byte < b' ')))
+        == 0
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -148,6 +154,12 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_string_is_read_as_a_json_parser_reads_it(json in "\"[a\"\\\\n\né ]{0,4}\"?") {
+            let expected = serde_json::from_str::<String>(&json).ok();
+            prop_assert_eq!(Value::from_json(&json), expected.map(|text| Value::Text(text.into())));
+        }
+
         #[test]
         fn tuples_of_text_sort_like_their_encodings(texts in prop::array::uniform4("[\0ab\u{10ffff}]{0,3}")) {
             let values = texts.each_ref().map(|text| Value::Text(text.into()));

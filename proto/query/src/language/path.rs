@@ -3,20 +3,20 @@
 mod lookup;
 pub(crate) mod mistakes;
 mod outline;
+mod picker;
+mod skim;
 #[cfg(test)]
 mod spelling_tests;
 
 use std::borrow::Cow;
-use std::iter::repeat_n;
 
-use serde::Deserializer;
-use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
 
 pub use self::lookup::{Lookup, Reached};
 pub use self::mistakes::{doubt_field, guess, has_subscript, misread};
 pub(crate) use self::outline::Outline;
+pub use self::picker::Picker;
 pub use borough_proto::data::field_path::{Step, canonical, extended_len, has_each, is_extended, steps};
 pub(crate) use borough_proto::data::field_path::{dotted, parsable};
 use borough_proto::data::work::{SIBLING, Work};
@@ -117,9 +117,9 @@ fn pick_all<'a>(document: &'a [u8], paths: &[&str], work: &Work) -> PerPath<Foun
     let mut names: PerPath<&str> = paths.iter().map(|path| split(path).0).collect();
     names.sort_unstable();
     names.dedup();
-    let mut values: PerPath<Option<&'a str>> = repeat_n(None, names.len()).collect();
+    let mut values: PerPath<Option<&'a str>> = smallvec![None; names.len()];
     let Some(members) = pick(document, &names, &mut values) else {
-        return repeat_n(Found::NoObject, paths.len()).collect();
+        return smallvec![Found::NoObject; paths.len()];
     };
     work.charge(SIBLING, members * paths.len());
     let mut found: PerPath<Found<'a>> = repeat_n(Found::Nothing, paths.len()).collect();
@@ -152,58 +152,18 @@ fn split(path: &str) -> (&str, Option<&str>) {
 }
 
 /// Sets `values` to those of the members with these sorted `names`, unless they are missing or null.
-/// Returns the number of all members.
-fn pick<'a>(object: &'a [u8], names: &[&str], values: &mut [Option<&'a str>]) -> serde_json::Result<usize> {
-    serde_json::Deserializer::from_slice(object).deserialize_map(Members { names, values })
-}
-
-struct Members<'m, 'de> {
-    names: &'m [&'m str],
-    values: &'m mut [Option<&'de str>],
-}
-
-impl<'de> Visitor<'de> for Members<'_, 'de> {
-    type Value = usize;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut object: A) -> Result<Self::Value, A::Error> {
-        let mut count = 0;
-        while let Some(position) = object.next_key_seed(NameIn(self.names))? {
-            count += 1;
-            if let Some(value) = position.and_then(|position| self.values.get_mut(position)) {
-                *value = Some(object.next_value::<&RawValue>()?.get()).filter(|json| *json != "null");
-            } else {
-                object.next_value::<IgnoredAny>()?;
-            }
+/// Returns the number of all members, or `None` if it is no object.
+fn pick<'a>(object: &'a [u8], names: &[&str], values: &mut [Option<&'a str>]) -> Option<usize> {
+    let mut count = 0;
+    skim::members(object, |name, json, _| {
+        count += 1;
+        let position = names.binary_search_by(|wanted| wanted.as_bytes().cmp(name)).ok();
+        if let Some(value) = position.and_then(|position| values.get_mut(position)) {
+            *value = std::str::from_utf8(json).ok().filter(|json| *json != "null");
         }
-        Ok(count)
-    }
-}
-
-/// Finds a member's name in a sorted list. It compares bytes, so that an unpaired surrogate in another name is no error.
-struct NameIn<'n>(&'n [&'n str]);
-
-impl<'de> DeserializeSeed<'de> for NameIn<'_> {
-    type Value = Option<usize>;
-
-    fn deserialize<D: Deserializer<'de>>(self, name: D) -> Result<Self::Value, D::Error> {
-        name.deserialize_bytes(self)
-    }
-}
-
-impl Visitor<'_> for NameIn<'_> {
-    type Value = Option<usize>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a member name")
-    }
-
-    fn visit_bytes<E>(self, name: &[u8]) -> Result<Self::Value, E> {
-        Ok(self.0.binary_search_by(|wanted| wanted.as_bytes().cmp(name)).ok())
-    }
+        true
+    })?;
+    Some(count)
 }
 
 /// A string other than its key `id` that a document stores as its `id`. A stored number does not keep a string from

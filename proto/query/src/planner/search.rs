@@ -530,6 +530,13 @@ pub struct Refinement {
     projection: Option<Projection>,
     /// The number of checks that may search each document again.
     unusual_paths: usize,
+    /// The fields of the filter, and then those of [`Self::with_paths`].
+    picker: path::Picker,
+}
+
+fn picker_of(filter: Option<&Expression>, paths: &[String]) -> path::Picker {
+    let tested = filter.into_iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
+    path::Picker::new(tested.chain(paths).cloned().collect())
 }
 
 impl Refinement {
@@ -548,6 +555,7 @@ impl Refinement {
         within("filter", select.checks.len(), CHECKS_MAX, "paths to check")?;
         select.checks.iter().try_for_each(|check| path::validate(&check.path, "filter"))?;
         Ok(Self {
+            picker: picker_of(filter.as_ref(), &[]),
             unusual_paths: select
                 .checks
                 .iter()
@@ -559,6 +567,15 @@ impl Refinement {
             scored,
             projection: select.projects.then(|| Projection::new(&select.fields)).transpose()?,
         })
+    }
+
+    /// Makes [`Self::find`] faster for these `paths`.
+    #[must_use]
+    pub fn with_paths(mut self, paths: &[String]) -> Self {
+        if !paths.is_empty() {
+            self.picker = picker_of(self.filter.as_ref(), paths);
+        }
+        self
     }
 
     /// The number of fields that a document is searched for. 0 if every document matches.
@@ -589,7 +606,8 @@ impl Refinement {
         let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
         let all: PerPath<&str> = tested.chain(paths).map(String::as_str).collect();
         let lookup = Lookup::new(document.body, work);
-        let mut found = lookup.find_all(&all);
+        let is_prepared = self.picker.paths().get(self.tested_fields()..) == Some(paths);
+        let mut found = if is_prepared { lookup.pick(&self.picker) } else { lookup.find_all(&all) };
         let holds = |filter: &Expression| filter.matches_found(document, &lookup, &found, format::CURRENT);
         let (is_match, tested) =
             (self.filter.as_ref().is_none_or(holds), self.tested_fields().min(found.len()));

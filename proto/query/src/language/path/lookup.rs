@@ -9,12 +9,17 @@ use std::iter::repeat_n;
 use borough_proto::data::work::{PATH_BYTE, Work};
 
 use super::outline::Outline;
-use super::{Found, PerPath, Step, array, is_extended, pick_all, steps};
+use super::{Found, PerPath, Picker, Step, array, is_extended, pick_all, steps};
 
 /// A pass reads a value again for each name of its path, so it serves only paths of up to this many names.
 const PASS_DEPTH_MAX: usize = 3;
 /// Further searches of the same document use the outline.
 const PASSES_MAX: u8 = 2;
+
+/// Whether a pass can find it.
+pub(super) fn is_shallow(path: &str) -> bool {
+    !is_extended(path) && path.bytes().filter(|&byte| byte == b'.').count() < PASS_DEPTH_MAX
+}
 
 /// A document, and what is known of its structure so far.
 pub struct Lookup<'a, 'w> {
@@ -71,14 +76,26 @@ impl<'a, 'w> Lookup<'a, 'w> {
         if paths.is_empty() || !self.pay(paths.iter().map(|path| path.len()).sum()) {
             return repeat_n(Found::NoObject, paths.len()).collect();
         }
-        let is_shallow = |path: &&str| {
-            !is_extended(path) && path.bytes().filter(|&byte| byte == b'.').count() < PASS_DEPTH_MAX
-        };
-        if self.outline.get().is_none() && self.passes.get() < PASSES_MAX && paths.iter().all(is_shallow) {
+        if self.outline.get().is_none()
+            && self.passes.get() < PASSES_MAX
+            && paths.iter().all(|path| is_shallow(path))
+        {
             self.passes.set(self.passes.get() + 1);
             return pick_all(self.body, paths, self.work);
         }
         paths.iter().map(|path| self.find(&steps(path))).collect()
+    }
+
+    /// [`Self::find_all`] for the paths of `picker`. It stops early, unless a budget needs all members counted.
+    pub fn pick(&self, picker: &Picker) -> PerPath<Found<'a>> {
+        if !self.work.has_budget()
+            && self.pay(0)
+            && let Some(found) = picker.pick(self.body)
+        {
+            return found;
+        }
+        let paths: PerPath<&str> = picker.paths().iter().map(String::as_str).collect();
+        self.find_all(&paths)
     }
 
     fn find(&self, steps: &[Step<'_>]) -> Found<'a> {
@@ -180,10 +197,11 @@ mod tests {
     /// With spaces, escapes and repeated names.
     fn document() -> impl Strategy<Value = String> {
         fn object(inner: impl Strategy<Value = String>) -> impl Strategy<Value = String> {
-            let member = (r#" ?"(a|a|b|\\u0061|\\"é)" ?: ?"#, inner).prop_map(|(name, value)| name + &value);
+            let member =
+                (r#" ?"(a|a|a|b|b|c|\\u0061|\\"é)" ?: ?"#, inner).prop_map(|(name, value)| name + &value);
             prop::collection::vec(member, 0..4).prop_map(|members| format!("{{{} }}", members.join(",")))
         }
-        let scalar = r#"null|true|-?1(\.5e3)?|"([a:,\]{é]|\\\\|\\"){0,3}""#;
+        let scalar = r#"null|true|-?1(\.5e3)?|"([a:,\[\]{}é]|x{13}|\\\\|\\"){0,3}""#;
         object(scalar.prop_recursive(4, 40, 3, |inner| {
             let list = prop::collection::vec(inner.clone(), 0..4);
             prop_oneof![object(inner), list.prop_map(|all| format!("[{}]", all.join("\n, ")))]
@@ -220,10 +238,26 @@ mod tests {
         }
 
         #[test]
+        fn a_picker_agrees_with_the_definition(
+            body in document(),
+            paths in prop::collection::vec(r"[abc](\.[ab]){0,2}", 1..4),
+            has_escapes: bool,
+        ) {
+            // An escape keeps a picker from stopping early.
+            let body = if has_escapes { body } else { body.replace(r"\\", "").replace(r#"\""#, "").replace(r"\u0061", "a") };
+            let expected: Vec<_> = paths.iter().map(|path| follow(&body, &steps(path))).collect();
+            let found = Lookup::new(body.as_bytes(), &Work::unlimited()).pick(&Picker::new(paths));
+            prop_assert_eq!(found.to_vec(), expected);
+        }
+
+        #[test]
         fn malformed_text_never_panics(body in r#"[{}\[\]"\\a:,é ]{0,16}"#) {
             let work = Work::unlimited();
             let lookup = Lookup::new(body.as_bytes(), &work);
             lookup.elements(".a[].a[0]", lookup.find_all(&[".a[].a[0]"])[0], |_| true);
+            let body = format!(r#"{{"a":{body}"#);
+            Lookup::new(body.as_bytes(), &work).find_all(&["a.a"]);
+            Lookup::new(body.as_bytes(), &work).pick(&Picker::new(vec!["a.a".to_owned()]));
         }
     }
 }

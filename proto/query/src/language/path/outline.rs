@@ -3,6 +3,7 @@
 use borough_proto::data::work::{SIBLING, STEP, Work};
 
 use super::Step;
+use super::skim::string_end;
 
 /// Values are numbered in the order of the text, and the outermost is 0. A member's name precedes its value.
 #[derive(Default)]
@@ -155,17 +156,5 @@ impl<'a> Outline<'a> {
             Step::Each => self.elements(value).all(enter),
             Step::Member(_) | Step::Position(_) => self.step(value, step, work).is_none_or(&mut enter),
         }
-    }
-}
-
-/// The end of the string whose contents start `at`, and whether it has an escape.
-fn string_end(json: &[u8], mut at: usize) -> Option<(usize, bool)> {
-    let mut has_escape = false;
-    loop {
-        at += memchr::memchr2(b'"', b'\\', json.get(at..)?)?;
-        if json.get(at) == Some(&b'"') {
-            return Some((at + 1, has_escape));
-        }
-        (at, has_escape) = (at + 2, true);
     }
 }
