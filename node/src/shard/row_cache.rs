@@ -9,13 +9,13 @@ mod tests;
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
-use borough_node_storage::store::{Batch, KeyRange, Scan, StoreError};
+use borough_node_storage::store::{Batch, KeyRange, Scan, StoreError, Visited, Visitor};
 use borough_state::View;
 use borough_state::index::{Tallies, collection_of, is_row};
 use bytes::{Buf as _, Bytes};
@@ -27,6 +27,8 @@ use crate::base::cache::Cache;
 const ROWS_BYTES_MAX: usize = 8 << 10;
 /// Longer prefixes are cut, so their ranges share an entry.
 const PREFIX_BYTES_MAX: usize = u128::BITS as usize;
+/// Visiting this many records costs about as much as one other call to the engine.
+const VISITS_PER_READ: u64 = 4;
 
 /// What a replica remembers of its index rows, apart from the entries themselves.
 #[derive(Default)]
@@ -119,6 +121,42 @@ impl Cached<'_> {
             scan.next()
         }))
     }
+
+    fn engine_visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        if self.on_miss == OnMiss::Fail {
+            return Err(not_cached());
+        }
+        let mut visits = 0_u64;
+        View::visit(self.space, range, reverse, &mut |key, value| {
+            if visits.is_multiple_of(VISITS_PER_READ) {
+                self.engine_reads.fetch_add(1, Ordering::Relaxed);
+            }
+            visits += 1;
+            visitor(key, value)
+        })
+    }
+
+    /// A scan through the cache, or else the range to read from the engine.
+    fn cached_rows(&self, range: KeyRange, reverse: bool) -> Result<Rows<'_>, KeyRange> {
+        let (low, high) = match range {
+            (Bound::Included(low), Bound::Excluded(high)) => (low, high),
+            (Bound::Included(low), Bound::Included(last)) => (low, successor(&last)),
+            range => return Err(range),
+        };
+        let prefix = shared_prefix(&low, &high);
+        let is_cached = is_row(prefix) || self.rows.is_global_row(prefix);
+        if !is_cached || low >= high || high.len().max(low.len()) > ROWS_BYTES_MAX {
+            return Err((Bound::Included(low), Bound::Excluded(high)));
+        }
+        let (start, stop) = if reverse { (high.clone(), low.clone()) } else { (low.clone(), high.clone()) };
+        let found =
+            self.cache.look_up(self.space.instance(), &entry_key(prefix)).flatten().and_then(Entry::decode);
+        let entry = found.filter(|entry| entry.reverse == reverse && entry.covers(&start));
+        let entry =
+            entry.unwrap_or_else(|| Entry { reverse, near: start.clone(), far: start, rows: Bytes::new() });
+        let (prefix_bytes, unread) = (prefix.len(), entry.rows.clone());
+        Ok(Rows { view: self, low, high, stop, prefix_bytes, entry, unread, extension: None })
+    }
 }
 
 impl View for Cached<'_> {
@@ -139,24 +177,30 @@ impl View for Cached<'_> {
     }
 
     fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-        let (low, high) = match range {
-            (Bound::Included(low), Bound::Excluded(high)) => (low, high),
-            (Bound::Included(low), Bound::Included(last)) => (low, successor(&last)),
-            range => return self.engine_scan(range, reverse),
-        };
-        let prefix = shared_prefix(&low, &high);
-        let is_cached = is_row(prefix) || self.rows.is_global_row(prefix);
-        if !is_cached || low >= high || high.len().max(low.len()) > ROWS_BYTES_MAX {
-            return self.engine_scan((Bound::Included(low), Bound::Excluded(high)), reverse);
+        match self.cached_rows(range, reverse) {
+            Ok(rows) => Box::new(rows),
+            Err(range) => self.engine_scan(range, reverse),
         }
-        let (start, stop) = if reverse { (high.clone(), low.clone()) } else { (low.clone(), high.clone()) };
-        let found =
-            self.cache.look_up(self.space.instance(), &entry_key(prefix)).flatten().and_then(Entry::decode);
-        let entry = found.filter(|entry| entry.reverse == reverse && entry.covers(&start));
-        let entry =
-            entry.unwrap_or_else(|| Entry { reverse, near: start.clone(), far: start, rows: Bytes::new() });
-        let (prefix_bytes, unread) = (prefix.len(), entry.rows.clone());
-        Box::new(Rows { view: self, low, high, stop, prefix_bytes, entry, unread, extension: None })
+    }
+
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        let mut rows = match self.cached_rows(range, reverse) {
+            Ok(rows) => rows,
+            Err(range) => return self.engine_visit(range, reverse, visitor),
+        };
+        while let Some((key, value)) = rows.next().transpose()? {
+            if visitor(&key, &value).is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            // The entry is full, so further rows need no copies.
+            if rows.extension.as_ref().is_some_and(|extension| extension.is_closed) {
+                let (low, high) =
+                    if reverse { (rows.low.clone(), key) } else { (successor(&key), rows.high.clone()) };
+                drop(rows);
+                return self.engine_visit((Bound::Included(low), Bound::Excluded(high)), reverse, visitor);
+            }
+        }
+        Ok(ControlFlow::Continue(()))
     }
 }
 

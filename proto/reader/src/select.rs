@@ -6,6 +6,7 @@
 mod global;
 mod own_ids;
 mod paths;
+mod skip;
 mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,6 +20,7 @@ use borough_query::planner::search::Selection;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use self::skip::Samples;
 use super::pace::Pace;
 use super::query::no_groups;
 use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
@@ -67,6 +69,8 @@ struct Run<'a> {
     checks: Vec<wire::PathCheck>,
     /// See [`Selected::tokens`].
     tokens: Vec<Option<String>>,
+    /// While a skip takes [`Samples`]: their stride.
+    stride: u32,
 }
 
 impl<'a> Run<'a> {
@@ -80,6 +84,7 @@ impl<'a> Run<'a> {
             is_strict: false,
             checks: selection.select.checks.clone(),
             tokens: Vec::new(),
+            stride: 0,
         }
     }
 
@@ -102,6 +107,7 @@ impl<'a> Run<'a> {
         let mut select = Box::new(wire::Select {
             after: group.through.clone(),
             ranks_only,
+            stride: self.stride,
             rows_max: part(QUERY_ROWS_MAX / ROUNDS, group.size(), asked),
             bytes_max: part(QUERY_BYTES_MAX / ROUNDS, group.size(), asked),
             ..self.selection.select.clone()
@@ -155,6 +161,13 @@ impl Group {
     fn contains(&self, shard: ShardId) -> bool {
         self.shard == shard || self.others.iter().any(|other| other.shard == shard.get())
     }
+}
+
+/// A reply, with the shards that it covers and the rank after which it starts.
+struct Answer {
+    reply: wire::IndexScanReply,
+    shards: Vec<ShardId>,
+    after: Option<Bytes>,
 }
 
 /// What a round asks for.
@@ -344,12 +357,15 @@ impl<C: ReadContext> Reader<'_, C> {
         let in_turn = selection.scans();
         let mut pending =
             if in_turn { self.in_hash_order(after.as_ref()) } else { self.pending(run, after)? };
-        let mut rows: BTreeMap<Bytes, Option<wire::Document>> = BTreeMap::new();
+        let interleaved = if in_turn { 1 } else { pending.len() };
+        let mut samples = Samples::new(wanted, interleaved).filter(|_| ranks_only);
+        // Each with the number of matches that it stands for.
+        let mut rows: BTreeMap<Bytes, (u32, Option<wire::Document>)> = BTreeMap::new();
         let (mut merged, mut bytes) = (Merged::default(), 0);
         // A short page is better than a timeout.
         let half_time = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / 2;
         run.work = Work::default();
-        while !pending.is_empty() {
+        'rounds: while !pending.is_empty() {
             let reached = run.frontier(&pending);
             let is_due = |shard: &Pending| match (&shard.last, &reached) {
                 _ if in_turn => shard.through == reached,
@@ -360,23 +376,36 @@ impl<C: ReadContext> Reader<'_, C> {
             let sharing = if in_turn { 1 } else { due.len() + waiting.len() };
             let left = Wanted::Matches { matches: wanted - merged.count, sharing, ranks_only };
             pending = waiting;
-            for reply in self.round(run, due, left, &mut pending).await? {
-                rows.extend(reply.items.into_iter().map(|item| (item.position, item.document)));
+            run.stride = samples.as_ref().map_or(0, |samples| samples.stride);
+            for answer in self.round(run, due, left, &mut pending).await? {
+                if let Some(samples) = &mut samples {
+                    samples.note(&answer);
+                }
+                let items = answer.reply.items.into_iter();
+                rows.extend(items.map(|item| (item.position, (1 + item.skipped, item.document))));
             }
+            run.stride = 0;
             let frontier = run.frontier(&pending);
             while let Some(row) = if selection.scan.reverse { rows.last_entry() } else { rows.first_entry() }
             {
                 if frontier.as_ref().is_some_and(|frontier| run.follows(row.key(), frontier)) {
                     break;
                 }
-                let (rank, document) = row.remove_entry();
-                merged.count += 1;
+                let (rank, (matches, document)) = row.remove_entry();
+                if let Some(samples) = samples.take_if(|samples| merged.count >= samples.count_max) {
+                    samples.go_back(run, &rank, &mut pending);
+                    // Rows that are read twice count once against the bound.
+                    let others: u32 = std::mem::take(&mut rows).values().map(|(matches, _)| matches).sum();
+                    run.work.rows = run.work.rows.saturating_sub(u64::from(matches + others));
+                    continue 'rounds;
+                }
+                merged.count += matches;
                 bytes += document.as_ref().map_or(0, |document| document.body.len());
                 if selection.expands && document.is_some() {
                     merged.ranks.push(rank.clone());
                 }
                 merged.documents.extend(document);
-                if merged.count == wanted || bytes >= PAGE_BYTES_MAX as usize {
+                if merged.count >= wanted || bytes >= PAGE_BYTES_MAX as usize {
                     merged.after = (!rows.is_empty() || !pending.is_empty()).then_some(rank);
                     return Ok(merged);
                 }
@@ -406,8 +435,8 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(None);
             }
             let due = std::mem::take(&mut pending);
-            let replies = self.round(run, due, Wanted::Count, &mut pending).await?;
-            total += replies.iter().map(|reply| reply.count).sum::<u64>();
+            let answers = self.round(run, due, Wanted::Count, &mut pending).await?;
+            total += answers.iter().map(|answer| answer.reply.count).sum::<u64>();
         }
         Ok(Some(total))
     }
@@ -419,8 +448,8 @@ impl<C: ReadContext> Reader<'_, C> {
         due: Vec<Pending>,
         wanted: Wanted,
         pending: &mut Vec<Pending>,
-    ) -> Result<Vec<wire::IndexScanReply>, ForwardError> {
-        let (asked, mut replies) = (due.len(), Vec::new());
+    ) -> Result<Vec<Answer>, ForwardError> {
+        let (asked, mut answers) = (due.len(), Vec::new());
         let mut groups = self.groups(run, due);
         while !groups.is_empty() {
             let scans: Vec<_> =
@@ -429,6 +458,7 @@ impl<C: ReadContext> Reader<'_, C> {
             let answered = self.scatter_to(&scans, &nodes, run.is_strict).await?;
             for (group, (shard, mut reply)) in std::mem::take(&mut groups).into_iter().zip(answered) {
                 let last = reply.items.last().map(|item| item.position.clone());
+                let mut shards = Vec::new();
                 for other in
                     std::iter::once(shard).chain(group.others.iter().map(|other| ShardId(other.shard)))
                 {
@@ -438,6 +468,7 @@ impl<C: ReadContext> Reader<'_, C> {
                         continue;
                     }
                     run.asked.insert(other);
+                    shards.push(other);
                     if reply.resume.is_some() {
                         pending.push(Pending {
                             shard: other,
@@ -450,10 +481,10 @@ impl<C: ReadContext> Reader<'_, C> {
                 run.rows_read += reply.rows_read;
                 run.work =
                     Work { rows: run.work.rows + reply.rows_read, bytes: run.work.bytes + reply.bytes_read };
-                replies.push(reply);
+                answers.push(Answer { reply, shards, after: group.through });
             }
         }
-        Ok(replies)
+        Ok(answers)
     }
 
     /// Puts together the shards that one node can probably merge.

@@ -286,6 +286,10 @@ impl<'a> Forward<'a> {
         if let Some(select) = scan.select.as_mut().filter(|_| counts) {
             (select.ranks_only, scan.limit) = (true, u32::MAX);
         }
+        if let Some(select) = &mut scan.select {
+            // An item that stands for several matches could not be cut.
+            select.stride = 0;
+        }
         let order = |one: &Bytes, other: &Bytes| if reverse { other.cmp(one) } else { one.cmp(other) };
         let (mut all, mut folds) = (wire::IndexScanReply { selected: true, ..Default::default() }, true);
         for (shard, hashes) in self.within(scan.hashes) {

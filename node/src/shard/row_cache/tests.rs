@@ -35,6 +35,18 @@ impl Fixture {
         assert_eq!(first(&cached), first(space), "{range:?}, reverse {reverse}");
         engine_reads.load(Ordering::Relaxed)
     }
+
+    /// Checks a visit of all rows.
+    fn visit(&self, range: &KeyRange, reverse: bool) {
+        let (Self { cache, rows, space }, engine_reads) = (self, &AtomicU64::new(0));
+        let cached = Cached { cache, rows, space, on_miss: OnMiss::Fill, engine_reads };
+        let mut expected = space.scan(range.clone(), reverse).map(Result::unwrap);
+        let visited = cached.visit(range.clone(), reverse, &mut |key, value| {
+            assert_eq!(expected.next(), Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
+            ControlFlow::Continue(())
+        });
+        assert!(visited.unwrap().is_continue() && expected.next().is_none(), "{range:?}, reverse {reverse}");
+    }
 }
 
 fn row(rest: &[u8]) -> Bytes {
@@ -106,6 +118,9 @@ fn scans_see_every_change() {
                 let (range, reverse) = ((Bound::Included(low), high), random.random_bool(0.2) == (seed < 10));
                 for _ in 0..2 {
                     fixture.engine_reads(&range, reverse, random.random_range(0..20));
+                }
+                if random.random_bool(0.2) {
+                    fixture.visit(&range, reverse);
                 }
             }
         }

@@ -5,6 +5,7 @@
 
 mod intersect;
 mod shortcut;
+mod stream;
 mod words;
 
 use std::borrow::Cow;
@@ -31,7 +32,7 @@ use super::rows::RowRecord;
 use super::{Index, Indexes, is_row};
 use crate::apply::bytes_u64;
 use crate::documents::read;
-use crate::documents::record::{Borrowed, Record};
+use crate::documents::record::Borrowed;
 use crate::txn::Table;
 use crate::{View, damaged, keys};
 
@@ -107,7 +108,7 @@ impl Selector {
         select.bytes_max = select.bytes_max.min(QUERY_BYTES_MAX);
         let fold = Fold::of(&scan, &select)?;
         let paths = fold.as_ref().map(Fold::paths).unwrap_or_default();
-        let refinement = Refinement::new(&select)?;
+        let refinement = Refinement::new(&select)?.with_paths(&paths);
         let fold_passes = paths.len() / 2 + fold.as_ref().map_or(0, Fold::passes);
         let intersection = Intersection::of(&select, &refinement, &paths, fold_passes);
         let passes = refinement.passes() + fold_passes;
@@ -149,8 +150,12 @@ impl Selector {
 
     /// Whether it may read far more rows than it returns.
     pub fn is_scan(&self) -> bool {
-        self.fold.is_some()
-            || (self.scan.index == 0 && self.select.shortcut.is_none() && self.refinement.tested_fields() > 0)
+        self.fold.is_some() || (self.reads_only_documents() && self.refinement.tested_fields() > 0)
+    }
+
+    /// Whether it reads no index rows, which would have to agree with their documents.
+    pub fn reads_only_documents(&self) -> bool {
+        self.scan.index == 0 && self.select.shortcut.is_none()
     }
 
     /// Whether it continues a walk that has already read many rows.
@@ -224,9 +229,24 @@ impl Run {
     }
 
     fn rank_of(&self, key: &Bytes) -> Bytes {
-        let rest = key.slice(self.prefix.len().min(key.len())..);
-        let rest = if self.is_global { Bytes::from(global::from_sort(&rest)) } else { rest };
-        if self.rank.is_empty() { rest } else { [&self.rank[..], &rest[..]].concat().into() }
+        let mut buffer = Vec::new();
+        let length = self.rank_in(key, &mut buffer).len();
+        if buffer.is_empty() { key.slice(key.len() - length..) } else { buffer.into() }
+    }
+
+    /// A row's rank: the end of its `key` if possible, or else all of `buffer`.
+    fn rank_in<'a>(&self, key: &'a [u8], buffer: &'a mut Vec<u8>) -> &'a [u8] {
+        let rest = key.get(self.prefix.len()..).unwrap_or_default();
+        if self.rank.is_empty() && !self.is_global {
+            return rest;
+        }
+        buffer.clone_from(&self.rank);
+        if self.is_global {
+            buffer.extend(global::from_sort(rest));
+        } else {
+            buffer.extend_from_slice(rest);
+        }
+        buffer
     }
 
     /// The part of the range that starts with the row of this rank.
@@ -303,7 +323,11 @@ pub struct Merge {
     lookups: Lookups,
     heads: BinaryHeap<Head>,
     /// The rank of the last row that was taken.
-    last: Option<Bytes>,
+    last: Option<Vec<u8>>,
+    /// The matches that the items stand for, and those since the last item.
+    matches: usize,
+    /// With a stride: the number of matches since the last item, and the rank of the last one.
+    skipped: (u32, Vec<u8>),
     reply_bytes: u64,
     /// Of all documents so far.
     effort: usize,
@@ -330,6 +354,8 @@ impl Merge {
             lookups: Lookups::default(),
             heads: BinaryHeap::new(),
             last: None,
+            matches: 0,
+            skipped: (0, Vec::new()),
             reply_bytes: 0,
             effort: 0,
             costly: None,
@@ -351,7 +377,14 @@ impl Merge {
     ) -> Result<bool, StoreError> {
         self.test_costly(&Work::unlimited())?;
         self.lookups.refresh();
-        let is_complete = self.take_rows(views, may_go_on)?;
+        let selector = Arc::clone(&self.selector);
+        let is_complete = match (views, selector.only_run()) {
+            (&[view], Some(run)) => self.stream(view, run, may_go_on)?,
+            _ => self.take_rows(views, may_go_on)?,
+        };
+        if is_complete {
+            self.send_skipped();
+        }
         if let Some(fold) = self.fold.take_if(|_| is_complete) {
             fold.finish(&mut self.reply);
         }
@@ -374,7 +407,7 @@ impl Merge {
         if overflows && self.selector.rules_out(&key, &record)? {
             return Ok(());
         }
-        self.test(shard, &rank, &key, &record, score, work)
+        self.test(shard, &rank, (&key[..], &record[..]), |body| record.slice_ref(body), score, work)
     }
 
     fn take_rows<V: View + ?Sized>(
@@ -413,21 +446,35 @@ impl Merge {
                 self.follow(source, view.scan(range, reverse), &mut open)?;
                 continue;
             };
-            // The rows of one document's elements have the same rank.
-            if self.last.as_ref() != Some(&rank) {
-                if !selector.is_range && self.last.is_some() && self.is_full() {
-                    self.reply.resume = self.last.take();
-                    return Ok(true);
-                }
-                self.take((source.0, view), &rank, &key, value)?;
-                if self.reply.more || self.is_outranked {
-                    return Ok(true);
-                }
-                self.last = Some(rank);
+            if self.enter((source.0, view), &rank, &key, &value)? {
+                return Ok(true);
             }
-            self.reply.rows_read += 1;
             self.follow(source, rest, &mut open)?;
         }
+        Ok(false)
+    }
+
+    /// Takes the next row by rank if the reply has room, and says whether the reply is complete.
+    fn enter<V: View + ?Sized>(
+        &mut self,
+        source: (usize, &V),
+        rank: &[u8],
+        key: &[u8],
+        value: &[u8],
+    ) -> Result<bool, StoreError> {
+        // The rows of one document's elements have the same rank.
+        if self.last.as_deref() != Some(rank) {
+            if !self.selector.is_range && self.last.is_some() && self.is_full() {
+                self.reply.resume = self.last.take().map(Bytes::from);
+                return Ok(true);
+            }
+            self.take(source, rank, key, value)?;
+            if self.reply.more || self.is_outranked {
+                return Ok(true);
+            }
+            rank.clone_into(self.last.get_or_insert_default());
+        }
+        self.reply.rows_read += 1;
         Ok(false)
     }
 
@@ -455,7 +502,7 @@ impl Merge {
         let Selector { scan, select, .. } = &*self.selector;
         let (items_max, bytes_max) = read::page_limits(scan.limit, scan.limit_bytes);
         let items_max = if select.ranks_only { scan.limit as usize } else { items_max };
-        let has_page = !scan.count && (self.reply.items.len() >= items_max || self.reply_bytes > bytes_max);
+        let has_page = !scan.count && (self.matches >= items_max || self.reply_bytes > bytes_max);
         self.reply.rows_read >= u64::from(select.rows_max)
             || self.reply.bytes_read >= u64::from(select.bytes_max)
             || self.fold.as_ref().map_or(has_page, Fold::is_full)
@@ -466,15 +513,15 @@ impl Merge {
     fn take<V: View + ?Sized>(
         &mut self,
         (shard, view): (usize, &V),
-        rank: &Bytes,
-        key: &Bytes,
-        value: Bytes,
+        rank: &[u8],
+        key: &[u8],
+        value: &[u8],
     ) -> Result<(), StoreError> {
         let is_full = self.selector.is_range && self.is_full();
         let Selector { scan, select, intersection, .. } = &*self.selector;
         let Some(part) = self.parts.get_mut(shard) else { return Ok(()) };
         let (row, record) = if !is_row(key) {
-            let expires_ms = Borrowed::decode(&value)?.expires_ms;
+            let expires_ms = Borrowed::decode(value)?.expires_ms;
             (
                 RowRecord { document_at: keys::SCOPE_BYTES as u32, expires_ms, ..RowRecord::default() },
                 Some(value),
@@ -519,7 +566,7 @@ impl Merge {
         let needs_document = match (&self.fold, &record) {
             (Some(_), _) => true,
             (None, Some(claim)) if scan.global => {
-                self.add(shard, rank, None, Record::decode(claim)?.body);
+                self.add(shard, rank, None, Bytes::copy_from_slice(Borrowed::decode(claim)?.body));
                 return Ok(());
             }
             (None, record) => tested > 0 || is_sent || record.is_some(),
@@ -531,31 +578,34 @@ impl Merge {
         let overflows = record.is_none()
             && self.selector.words().is_some()
             && key.strip_suffix(rest).is_some_and(is_overflow);
-        let stored: Bytes;
-        let (key, record) = match record {
-            Some(record) => (key, record),
+        let (stored, loaded): (Bytes, Bytes);
+        let (key, record, shared) = match record {
+            Some(record) => (key, record, None),
             None => {
                 stored = keys::scoped(keys::DOCUMENT, scan.collection, rest);
-                (&stored, document_of_row(view, &stored)?)
+                loaded = document_of_row(view, &stored)?;
+                (&stored[..], &loaded[..], Some(&loaded))
             }
         };
+        let keep =
+            |part: &[u8]| shared.map_or_else(|| Bytes::copy_from_slice(part), |all| all.slice_ref(part));
         self.reply.bytes_read += bytes_u64(record.len() * tested.max(1));
         self.effort += record.len() * passes.max(1);
         if record.len() * passes > CHUNK_DOCUMENT_EFFORT_MAX {
-            self.costly =
-                Some(Candidate { shard, rank: rank.clone(), key: key.clone(), record, overflows, score });
+            let (rank, key) = (Bytes::copy_from_slice(rank), Bytes::copy_from_slice(key));
+            self.costly = Some(Candidate { shard, rank, key, record: keep(record), overflows, score });
             return Ok(());
         }
-        self.test(shard, rank, key, &record, score, &Work::unlimited())
+        self.test(shard, rank, (key, record), keep, score, &Work::unlimited())
     }
 
-    /// Adds the document to the fold or the reply if it matches.
+    /// Adds the document to the fold or the reply if it matches. `keep` shares or copies a part of `record`.
     fn test(
         &mut self,
         shard: usize,
-        rank: &Bytes,
-        key: &[u8],
-        record: &Bytes,
+        rank: &[u8],
+        (key, record): (&[u8], &[u8]),
+        keep: impl FnOnce(&[u8]) -> Bytes,
         score: Option<u64>,
         work: &Work,
     ) -> Result<(), StoreError> {
@@ -569,7 +619,7 @@ impl Merge {
             return Ok(());
         };
         let whole = || {
-            let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), record.slice_ref(body));
+            let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), keep(body));
             refinement.project(wire::Document { id, sort, version, expires_ms, flags, body })
         };
         if let Some(fold) = &mut self.fold {
@@ -582,16 +632,39 @@ impl Merge {
     }
 
     /// Counts a match, or makes it an item of the reply.
-    fn add(&mut self, shard: usize, rank: &Bytes, document: Option<wire::Document>, owner: Bytes) {
-        if self.selector.scan.count {
+    fn add(&mut self, shard: usize, rank: &[u8], document: Option<wire::Document>, owner: Bytes) {
+        let Selector { scan, select, .. } = &*self.selector;
+        if scan.count {
             self.reply.count += 1;
-        } else if let Some(part) = self.parts.get_mut(shard) {
-            self.reply_bytes += bytes_u64(
-                rank.len() + owner.len() + document.as_ref().map_or(0, |document| document.body.len()),
-            );
-            part.items += 1;
-            self.reply.items.push(wire::IndexItem { position: rank.clone(), document, owner });
+            return;
         }
+        let Some(part) = self.parts.get_mut(shard) else { return };
+        part.items += 1;
+        self.matches += 1;
+        if select.ranks_only && select.stride > 1 {
+            self.skipped.0 += 1;
+            rank.clone_into(&mut self.skipped.1);
+            if self.skipped.0 == select.stride {
+                self.send_skipped();
+            }
+        } else {
+            let position = Bytes::copy_from_slice(rank);
+            self.send(wire::IndexItem { position, document, owner, ..Default::default() });
+        }
+    }
+
+    /// Makes one item of the matches since the last one, if there are any.
+    fn send_skipped(&mut self) {
+        if let Some(skipped) = std::mem::take(&mut self.skipped.0).checked_sub(1) {
+            let position = Bytes::copy_from_slice(&self.skipped.1);
+            self.send(wire::IndexItem { position, skipped, ..Default::default() });
+        }
+    }
+
+    fn send(&mut self, item: wire::IndexItem) {
+        let body_bytes = item.document.as_ref().map_or(0, |document| document.body.len());
+        self.reply_bytes += bytes_u64(item.position.len() + item.owner.len() + body_bytes);
+        self.reply.items.push(item);
     }
 }
 

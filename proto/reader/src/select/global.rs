@@ -123,9 +123,9 @@ impl<C: ReadContext> Reader<'_, C> {
             shards.into_iter().map(|shard| Pending { shard, through: after.clone(), last: None }).collect();
         let wanted = Wanted::Matches { matches: limit, sharing: due.len(), ranks_only: true };
         let mut pending = Vec::new();
-        let replies = self.round(run, due, wanted, &mut pending).await?;
+        let answers = self.round(run, due, wanted, &mut pending).await?;
         let mut frontier = run.frontier(&pending);
-        let mut rows: Vec<_> = replies.into_iter().flat_map(|reply| reply.items).collect();
+        let mut rows: Vec<_> = answers.into_iter().flat_map(|answer| answer.reply.items).collect();
         rows.retain(|row| frontier.as_ref().is_none_or(|frontier| !run.follows(&row.position, frontier)));
         let reverse = run.selection.scan.reverse;
         rows.sort_by(|one, other| {

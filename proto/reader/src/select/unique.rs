@@ -62,9 +62,9 @@ impl<C: ReadContext> Reader<'_, C> {
         selection.select.filter.clear();
         let (mut search, mut unfinished) = (Run::new(&selection), Vec::new());
         let wanted = Wanted::Matches { matches: 1, sharing: 1, ranks_only: true };
-        let replies = self.round(&mut search, due, wanted, &mut unfinished).await?;
+        let answers = self.round(&mut search, due, wanted, &mut unfinished).await?;
         run.asked.append(&mut search.asked);
-        Ok(!unfinished.is_empty() || replies.iter().any(|reply| !reply.items.is_empty()))
+        Ok(!unfinished.is_empty() || answers.iter().any(|answer| !answer.reply.items.is_empty()))
     }
 
     /// If `relaxed`, the first round is as stale as the request allows.

@@ -125,7 +125,7 @@ impl Lookups {
         &mut self,
         search: &Intersection,
         (shard, view): (usize, &V),
-        (key, row): (&Bytes, &RowRecord),
+        (key, row): (&[u8], &RowRecord),
         checks: &[wire::PathCheck],
         fold: &mut Option<Fold>,
     ) -> Result<Verdict, StoreError> {
@@ -174,7 +174,7 @@ impl Lookups {
         let Some((own, known)) = terms.get(search.whole).zip(evidence.get_mut(search.whole)) else {
             return Ok(Verdict::Unknown);
         };
-        let prefixed = match self.prefixed.entry((shard, key.slice(..head.len()))) {
+        let prefixed = match self.prefixed.entry((shard, Bytes::copy_from_slice(head))) {
             Entry::Occupied(listed) => listed.into_mut(),
             Entry::Vacant(place) => {
                 place.insert(words_under(view, head, &search.prefix, PREFIXED_WORDS_MAX)?)
