@@ -1,5 +1,6 @@
 //! Serves a shard's part of a count, and the part of one or more shards in a query.
 
+use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,7 +13,7 @@ use borough_state::txn::Table;
 
 use super::row_cache::{Cached, OnMiss};
 use super::{Shard, ShardReadError, Wait};
-use crate::base::blocking;
+use crate::base::blocking::{self, Scans};
 use crate::raft::ReadError;
 
 /// Rows that a count reads on the calling thread. Most shards have only a few for it.
@@ -30,8 +31,8 @@ const ENGINE_READ_STEPS: u64 = 8;
 const INLINE_STEPS: u64 = 640;
 /// The steps before apply gets a turn. A new chunk has to find its place in every range again.
 const CHUNK_STEPS: u64 = 4096;
-/// The steps in a chunk of a scan beside other requests: about a fifth of a millisecond.
-const SHORT_CHUNK_STEPS: u64 = 96;
+/// The steps in a chunk of a scan beside other requests: up to about a fifth of a millisecond.
+const SHORT_CHUNK_STEPS: u64 = 192;
 /// The steps that a query by an index takes without a turn. They suffice for a full page from the engine.
 const OWN_STEPS: u64 = 4 * CHUNK_STEPS;
 /// The steps of one turn on a thread. A costly document ends a turn too.
@@ -247,11 +248,17 @@ async fn complete(
         let take_turn = move || {
             let _turn = turn;
             let mut left = own_steps.unwrap_or(TURN_STEPS);
+            if own_steps.is_none() && merge.selector.reads_only_documents() {
+                if scan_documents(&mut merge, &members, &scans, || waiting.strong_count() > 0)? {
+                    return Ok((merge, true));
+                }
+                left = 0;
+            }
             while left > 0 && waiting.strong_count() > 0 && !merge.has_costly() {
                 let steps = match own_steps {
                     Some(steps) if merge.selector.is_scan() => steps,
-                    None if scans.has_company() => SHORT_CHUNK_STEPS,
-                    Some(_) | None => CHUNK_STEPS,
+                    Some(_) => CHUNK_STEPS,
+                    None => chunk_steps(&scans),
                 };
                 if advance_merge(
                     &mut merge,
@@ -276,6 +283,38 @@ async fn complete(
             (begun, false) => (merge, on_miss) = (begun, OnMiss::FillRows),
         }
     }
+}
+
+fn chunk_steps(scans: &Scans) -> u64 {
+    if scans.has_company() { SHORT_CHUNK_STEPS } else { CHUNK_STEPS }
+}
+
+/// Runs one turn of a merge that reads only documents, and returns whether it is complete.
+///
+/// Like a listing, it needs neither the cache nor a pause of apply. So it keeps its cursor while it gives way.
+fn scan_documents(
+    merge: &mut Merge,
+    members: &[Member],
+    scans: &Scans,
+    is_wanted: impl Fn() -> bool,
+) -> Result<bool, ShardReadError> {
+    let spaces: Vec<_> = members.iter().map(|member| member.shard.group.state.space()).collect();
+    let views: Vec<_> = spaces.iter().map(|space| &space.space).collect();
+    let pause_at = Cell::new(chunk_steps(scans));
+    let is_complete = merge.advance(&views, |taken| {
+        if taken < pause_at.get() {
+            return true;
+        }
+        std::thread::yield_now();
+        pause_at.set(taken + chunk_steps(scans));
+        taken < TURN_STEPS && is_wanted()
+    })?;
+    // Afterwards, because a collection that was deleted meanwhile may have lost documents.
+    let is_served = |member: &Member| {
+        let _no_batches = member.shard.machine.rows.read();
+        merge.selector.is_served_by(&member.shard.machine.indexes.load())
+    };
+    if members.iter().all(is_served) { Ok(is_complete) } else { Err(lacks_index()) }
 }
 
 async fn on_thread<T: Send + 'static>(

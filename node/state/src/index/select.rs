@@ -2,6 +2,7 @@
 //!
 //! It reads a document only once its row has won the merge. Like a [`Cursor`](super::Cursor) it works in chunks, between
 //! which apply may run. So it keeps only the rank of each range's next row, and reads that row again in a new chunk.
+//! Apply must wait during a chunk, unless the selection reads only documents.
 
 mod intersect;
 mod shortcut;

@@ -606,7 +606,7 @@ impl Refinement {
         let tested = self.filter.iter().flat_map(|filter| &filter.fields).map(|field| &field.path);
         let all: PerPath<&str> = tested.chain(paths).map(String::as_str).collect();
         let lookup = Lookup::new(document.body, work);
-        let is_prepared = self.picker.paths().get(self.tested_fields()..) == Some(paths);
+        let is_prepared = self.picker.paths().iter().map(String::as_str).eq(all.iter().copied());
         let mut found = if is_prepared { lookup.pick(&self.picker) } else { lookup.find_all(&all) };
         let holds = |filter: &Expression| filter.matches_found(document, &lookup, &found, format::CURRENT);
         let (is_match, tested) =
