@@ -135,7 +135,7 @@ async fn start(builds: &[(Leader, Arc<Index>)]) {
 }
 
 fn step_size(map: &ClusterMap, info: &wire::IndexInfo) -> StepSize {
-    let is_remote = backfill::has_remote_claims(map, info);
+    let is_remote = claims::has_remote_claims(map, info);
     // A step with remote claims writes to every shard, however few documents it has.
     let least = if is_remote { backfill::STEP_DOCUMENTS } else { SHORT_STEP_DOCUMENTS };
     let most = if info.reference.is_some() || info.has_many_rows() {

@@ -238,6 +238,7 @@ fn take_ready<'a>(
 }
 
 /// A request that is served by its own future.
+#[expect(clippy::large_enum_variant, reason = "a box would cost each new request an allocation")]
 enum Work<'a> {
     New(wire::DataRequest, Origin),
     Detached(Detached<'a>),

@@ -17,7 +17,6 @@ use borough_state::txn;
 use bytes::Bytes;
 use futures::future::{join_all, try_join_all};
 
-pub(crate) use self::claiming::has_remote_claims;
 use super::participant::contended;
 use super::{Host, background_deadline, propose_task, scan, write};
 

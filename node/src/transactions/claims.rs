@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 
 use borough_node_storage::fault::defect::{self, Defect};
-use borough_proto::ShardId;
 use borough_proto::wire::index_task::Task;
 use borough_proto::wire::{self, Claim, Fault, FaultCode};
+use borough_proto::{ClusterMap, ShardId};
 use borough_query::index::row::{claim_owner, claims_of};
 use futures::future::try_join_all;
 use tokio::time::Instant;
@@ -20,6 +20,11 @@ use super::{Host, background_deadline, propose_task, scan, shard_of};
 pub(super) const READS_MAX: usize = 64;
 /// Claims that one cleanup checks.
 const CLEANED_MAX: usize = 512;
+
+/// Whether a document's claims may belong to another shard than its own.
+pub(crate) fn has_remote_claims(map: &ClusterMap, info: &wire::IndexInfo) -> bool {
+    map.shards().len() > 1 && (info.global || (info.unique && !info.partition_scope))
+}
 
 /// The version of the claim's owner, if it has the value now.
 pub(super) async fn holder_version(

@@ -11,10 +11,14 @@ use std::time::Duration;
 use borough_net::load::costly::in_place;
 use borough_node_storage::fault::crash;
 use borough_proto::ShardId;
+use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::key::hash_id;
 use borough_proto::data::work::effort::REQUEST_PASSES;
 use borough_proto::limits::{BATCH_ITEMS_MAX, TRANSACTION_CLAIMS_MAX};
 use borough_proto::text::units;
-use borough_proto::wire::{self, Fault, FaultCode, Outcome, Txn};
+use borough_proto::wire::op::Action;
+use borough_proto::wire::{self, Fault, FaultCode, HashRange, Outcome, Txn};
+use borough_state::index::Indexes;
 use borough_state::txn::{self, locks_of};
 use borough_state::{Header, View, locked_for};
 use bytes::Bytes;
@@ -23,7 +27,7 @@ use prost::Message as _;
 use tokio::time::{Instant, timeout_at};
 
 use super::participant::{Wait, acquire, contended, merge_locks, quiescing};
-use super::plan::{Attempt, Transaction};
+use super::plan::{Attempt, Transaction, predict};
 use super::recovery::{Resolution, resolve, take_finished};
 use super::{Entry, Host, claims, unreadable};
 use crate::base::apply_memory::{Reservation, Shortage};
@@ -43,6 +47,7 @@ const PAUSE_MS_MAX: u64 = 50;
 /// A fault whose outcome says whether anything may have been applied.
 pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Instant) -> Result<Entry, Fault> {
     let (mut earlier, age_ms) = (Entry::default(), std::mem::take(&mut command.age_ms));
+    command.own_hashes = own_hashes(host, &command);
     if is_plain(host, &command) {
         earlier = host.propose(&mut command, deadline).await?;
         if !earlier.0.units.iter().any(wire::UnitReply::is_blocked) {
@@ -55,6 +60,33 @@ pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Inst
     Box::pin(coordinator.run(age_ms > 0)).await
 }
 
+fn has_claims(indexes: &Indexes, op: &wire::Op) -> bool {
+    indexes.of(op.collection).any(|index| index.info.has_claims())
+}
+
+/// The shard's hashes, if the command may need claims, and all of them are probably there. Apply then takes them
+/// itself, which saves a rehearsal and the locks.
+fn own_hashes(host: &impl Host, command: &wire::Command) -> Option<HashRange> {
+    let (indexes, mut ops) = (host.machine().indexes.load(), command.units.iter().flat_map(|unit| &unit.ops));
+    if !ops.clone().any(|op| has_claims(&indexes, op)) {
+        return None;
+    }
+    let map = host.map();
+    let own = map.shard(host.id()).filter(|_| map.has(Feature::OwnClaims)).map(HashRange::of_shard)?;
+    let is_single = ops.clone().nth(1).is_none();
+    let stays_here = |op: &wire::Op| match &op.action {
+        Some(Action::Delete(_) | Action::Check(_)) => true,
+        _ if !indexes.of(op.collection).any(|index| claims::has_remote_claims(&map, &index.info)) => true,
+        // The values of several documents are unlikely to be all here.
+        Some(Action::Put(put)) if is_single && !op.if_exists() => {
+            let changes = in_place(put.document.len() * REQUEST_PASSES, || predict(&map, op));
+            changes.iter().flat_map(|change| &change.claim).all(|claim| own.contains(hash_id(&claim.id)))
+        }
+        _ => false,
+    };
+    ops.all(stays_here).then_some(own)
+}
+
 /// Whether one log entry will probably be enough. Apply checks again.
 fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
     let (locks, indexes) = (&host.machine().locks, host.machine().indexes.load());
@@ -62,9 +94,9 @@ fn is_plain(host: &impl Host, command: &wire::Command) -> bool {
     command.units.iter().all(|unit| {
         (command.units.len() == 1 || order.admits(unit, |collection| indexes.is_guarded(collection)))
             && (unit.ops.len() == 1 || !host.map().spans_shards(host.id(), unit))
-            && (indexes.is_empty()
+            && (command.own_hashes.is_some()
                 || unit.ops.iter().all(wire::Op::is_stepwise)
-                || !unit.ops.iter().any(|op| indexes.of(op.collection).any(|index| index.info.has_claims())))
+                || !unit.ops.iter().any(|op| has_claims(&indexes, op)))
             && (!locks.in_use() || locks.is_free(&locks_of(unit)))
     })
 }
@@ -82,7 +114,7 @@ impl Order {
     /// are all in one collection, so only those in a target collection matter.
     fn admits(&mut self, unit: &wire::Unit, is_target: impl Fn(u32) -> bool) -> bool {
         let ops = unit.ops.iter().filter(|op| is_target(op.collection));
-        let deletes = |op: &wire::Op| matches!(op.action, Some(wire::op::Action::Delete(_)));
+        let deletes = |op: &wire::Op| matches!(op.action, Some(Action::Delete(_)));
         let waits = ops.clone().any(|op| self.earlier.contains(&(op.id.clone(), !deletes(op))));
         self.earlier.extend(ops.map(|op| (op.id.clone(), deletes(op))));
         !waits

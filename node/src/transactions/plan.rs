@@ -92,7 +92,7 @@ fn key_of(op: &wire::Op) -> DocumentKey {
 }
 
 /// The claims of a put. Those of a patch in another shard are known only after a first attempt.
-fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
+pub(super) fn predict(map: &ClusterMap, op: &wire::Op) -> Vec<ValueChange> {
     let (Some(Action::Put(put)), false) = (&op.action, op.if_exists()) else { return Vec::new() };
     let document = Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
     let claims = map

@@ -362,7 +362,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let before = self.begin_unit();
         let ops = self.run(&unit.ops)?;
         let succeeded = ops.iter().all(wire::OpReply::succeeded);
-        let needs_claims = succeeded && !txn::covers(&[], &self.unit.changes);
+        let needs_claims = succeeded && !self.claim_gained()?;
         self.end_unit(before, succeeded && !needs_claims);
         Ok(if needs_claims { txn::blocked(unit) } else { wire::UnitReply { ops, ..Default::default() } })
     }

@@ -68,6 +68,7 @@ impl Kinds {
             age_ms: _,
             format: _,
             map_epoch: _,
+            own_hashes: _,
             intact: _,
             units,
             sweep,

@@ -18,15 +18,11 @@ use borough_state::txn::{state_of, step_unit};
 use futures::future::join_all;
 
 use crate::shard::sealed;
+use crate::transactions::claims::has_remote_claims;
 use crate::transactions::coordinator::RunningGuard;
 use crate::transactions::participant::{contended, quiescing};
 use crate::transactions::recovery::{Resolution, resolve, take_finished};
 use crate::transactions::{COMMIT_WITHIN_MS, Host, background_deadline, scan, shard_of};
-
-/// Whether a document's claims may belong to another shard than its own.
-pub(crate) fn has_remote_claims(map: &ClusterMap, info: &wire::IndexInfo) -> bool {
-    map.shards().len() > 1 && (info.global || (info.unique && !info.partition_scope))
-}
 
 /// Takes the next step. Returns it if it is unfinished, with the documents that lack a claim as its `duplicates`.
 pub(super) async fn step(
@@ -53,12 +49,13 @@ pub(super) async fn step(
     let result = if let Some(fault) = failure {
         Err(fault.with_outcome(Outcome::NotApplied))
     } else {
-        step.claims = Some(Box::new(wire::BackfillClaims { hashes: Some(own), prepared: claims }));
+        step.claims = Some(Box::new(wire::BackfillClaims { prepared: claims }));
         let mut command = wire::Command {
             units: commit(txn, &resolutions).into_iter().collect(),
             index_task: Some(Box::new(wire::IndexTask { task: Some(Task::Backfill(step)) })),
             forget: take_finished(host),
             known_repair,
+            own_hashes: Some(own),
             ..Default::default()
         };
         host.propose(&mut command, background_deadline()).await.map(|(reply, _)| reply.units)

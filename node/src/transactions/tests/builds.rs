@@ -1,14 +1,14 @@
-//! Builds of indexes whose claims are in all shards.
+//! Builds of indexes whose claims are in all shards, and writes whose claims are in their own.
 
 use std::sync::Arc;
 
 use borough_proto::cluster::format;
-use borough_proto::wire;
+use borough_proto::wire::{self, OpStatus};
 use borough_query::index::row::{claim_owner, claims_of};
 use borough_state::index::{Index, violations};
 use borough_state::tests::{command, delete, put, ttl, unit};
 
-use super::cluster::{Cluster, SHARDS, sleep_ms};
+use super::cluster::{Cluster, SHARDS, in_ms, sleep_ms};
 use super::invariants;
 use super::workload::{EMAIL_INDEX, email_index, key, recover};
 use crate::transactions::{Host, backfill, claims, recovery};
@@ -146,5 +146,30 @@ async fn documents_that_are_deleted_during_a_step_leave_no_claim() {
         clean().await;
         recovery::close_records(&cluster.leader(0)).await.unwrap();
         invariants::nothing_left(&cluster).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_with_claims_in_its_own_shard_keeps_its_order_with_or_without_transactions() {
+    use OpStatus::{Created, Replaced, Taken};
+    for format in [format::V7, format::CURRENT] {
+        let cluster = Cluster::new(0);
+        define(&cluster, wire::IndexInfo { partition_scope: true, ..email_index() }, format).await;
+        let tenant = id(&cluster, 0);
+        let write = async |items: &[(&str, usize)]| {
+            let item = |&(sort, email): &(&str, usize)| {
+                unit(vec![wire::Op { sort: Some(sort.to_owned()), ..user(&tenant, email) }])
+            };
+            let (reply, _) =
+                cluster.write(command(0, items.iter().map(item).collect()), in_ms(1000)).await.unwrap();
+            Vec::from_iter(reply.units.iter().map(|reply| reply.ops[0].status()))
+        };
+        assert_eq!(write(&[("a", 1), ("b", 2)]).await, [Created; 2]);
+        let (_, entry) = cluster.shards[0].lock().log.last().cloned().unwrap();
+        let entry: wire::Command = prost::Message::decode(entry).unwrap();
+        assert_eq!(entry.units.iter().all(|unit| unit.step.is_none()), format == format::CURRENT);
+        assert_eq!(write(&[("c", 3), ("d", 3), ("e", 1), ("f", 4)]).await, [Created, Taken, Taken, Created]);
+        assert_eq!(write(&[("a", 5), ("g", 1), ("h", 1), ("i", 5)]).await, [Replaced, Created, Taken, Taken]);
+        invariants::replicas(&cluster).unwrap();
     }
 }

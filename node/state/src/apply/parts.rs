@@ -71,6 +71,8 @@ pub(crate) struct EntryState {
     /// The slot of the current unit's first operation.
     pub slot: usize,
     pub budget: WorkBudget,
+    /// The hashes of the claims that the entry may take without a transaction.
+    pub own_hashes: Option<wire::HashRange>,
     /// The rules that stored documents must meet, by collection.
     pub rules: BTreeMap<u32, wire::Rules>,
     pub quotas: Vec<wire::Quota>,
@@ -97,7 +99,15 @@ impl EntryState {
         }
         plan.quotas.clone_into(&mut quotas);
         let (budget, measurable_bytes) = (WorkBudget(plan.work_max), PARTITIONS_STEP_BYTES);
-        Self { index, budget, rules, quotas, measurable_bytes, ..Self::default() }
+        Self {
+            index,
+            budget,
+            own_hashes: plan.own_hashes,
+            rules,
+            quotas,
+            measurable_bytes,
+            ..Self::default()
+        }
     }
 }
 

@@ -31,6 +31,7 @@ pub(super) struct Plan<'c> {
     pub session: Option<&'c wire::Session>,
     pub forget: &'c [wire::Txn],
     pub work_max: Option<u64>,
+    pub own_hashes: Option<wire::HashRange>,
     pub quotas: &'c [wire::Quota],
     pub rules: &'c BTreeMap<u32, wire::Rules>,
     /// A task of a split or merge, which takes the place of everything else in its entry.
@@ -43,7 +44,7 @@ impl<'c> Plan<'c> {
     pub fn of(command: &'c wire::Command) -> Self {
         #[rustfmt::skip]
         let wire::Command {
-            format, stamp_ms, session, forget, work_max, quotas, rules, reshard_task,
+            format, stamp_ms, session, forget, work_max, own_hashes, quotas, rules, reshard_task,
             units, install, raise, sweep, measure, index_task, subscription_task, change_task,
             // These two only decide whether the entry is ignored.
             map_epoch: _, known_repair: _,
@@ -56,6 +57,7 @@ impl<'c> Plan<'c> {
             session: session.as_ref(),
             forget,
             work_max: *work_max,
+            own_hashes: *own_hashes,
             quotas,
             rules,
             reshard: reshard_task.as_deref(),

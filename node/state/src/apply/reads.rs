@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use borough_proto::wire;
+use borough_proto::wire::op::Action;
+use borough_query::index::row::{Source, claims_of};
 use bytes::Bytes;
 use prost::Message;
 
@@ -17,6 +19,8 @@ struct Outline {
     units: Vec<UnitOutline>,
     #[prost(message, optional, tag = "70")]
     install: Option<wire::Install>,
+    #[prost(message, optional, tag = "2650")]
+    own_hashes: Option<wire::HashRange>,
 }
 
 /// A [`wire::Unit`] whose operations stay encoded. Decoded together, their lists can take over 100 MiB (I8).
@@ -46,6 +50,13 @@ pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
         let mut targets = BTreeSet::new();
         for op in unit.ops.iter().filter_map(|op| wire::Op::decode(op.clone()).ok()) {
             found.extend(document(op.collection, &op.id, op.sort.as_deref()));
+            if let (Some(Action::Put(put)), Some(_)) = (&op.action, command.own_hashes) {
+                let source =
+                    Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
+                let with_claims = indexes.of(op.collection).filter(|index| index.info.has_claims());
+                let claims = with_claims.flat_map(|index| claims_of(&index.info, source));
+                found.extend(claims.filter_map(|key| document(key.collection, &key.id, key.sort.as_deref())));
+            }
             targets.extend(indexes.targets_of(&[op]));
         }
         let claims = unit.step.iter().flat_map(|step| &step.claims).filter_map(|claim| claim.key.as_ref());

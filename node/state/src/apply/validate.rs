@@ -30,6 +30,7 @@ pub fn validate(command: &wire::Command) -> Result<(), String> {
     }
     if command.index_task.is_some()
         || command.measure
+        || command.own_hashes.is_some()
         || command.subscription_task.is_some()
         || !command.forget.is_empty()
         || command.units.iter().any(|unit| unit.step.is_some())

@@ -228,12 +228,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let committed = claims.prepared.iter().filter(|_| has_committed);
         let mut elsewhere: BTreeSet<Needed> =
             committed.map(|one| (one.claim.clone(), one.document.clone())).collect();
-        let is_own = |claim: &[u8]| {
-            claims
-                .hashes
-                .zip(keys::parse_number(keys::unscoped(claim)))
-                .is_some_and(|(own, hash)| own.contains(hash))
-        };
         let mut lacking = BTreeSet::new();
         // In key order, each lookup finds what the last one has read still in a cache.
         needed.sort_unstable();
@@ -242,12 +236,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 continue;
             }
             let (claim, document) = one;
-            let is_free = is_own(&claim) && !self.shard.transactions.conflicts(&claim, true);
-            let has_claim = match keys::parse_key(&document) {
-                Some(owner) if is_free => self.claim_for(&owner, claim, 0)?.is_none(),
-                _ => false,
-            };
-            if !has_claim {
+            let owner = keys::parse_key(&document).unwrap_or_default();
+            if !self.claim_if_own(&owner, claim)? {
                 lacking.insert(document);
             }
         }

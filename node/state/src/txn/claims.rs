@@ -1,4 +1,4 @@
-//! Claims on unique values. A document gains a value only in a transaction that also writes its claim (I13).
+//! Claims on unique values. A document gains a value only in a unit or transaction that also writes its claim (I13).
 
 use std::collections::BTreeSet;
 
@@ -55,9 +55,33 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(conflicts)
     }
 
+    /// Takes the claims of the values that a plain unit has gained. Unless it gets them all, the unit must be rolled back.
+    pub(crate) fn claim_gained(&mut self) -> Result<bool, StoreError> {
+        let changes = std::mem::take(&mut self.unit.changes);
+        for change in changes.iter().filter(|change| change.kind() == Kind::Gained) {
+            let (Some(claim), Some(owner)) = (&change.claim, &change.owner) else { return Ok(false) };
+            // An earlier unit that is blocked may want the same value.
+            if !(self.entry.deferred.is_empty() && self.claim_if_own(owner, keys::stored_key(claim))?) {
+                return Ok(false);
+            }
+        }
+        self.unit.changes = changes;
+        Ok(true)
+    }
+
+    /// Writes the claim under `key`, unless it belongs to another shard, a transaction or another document. Only the
+    /// leader can find out whether that document still has the value.
+    pub(crate) fn claim_if_own(&mut self, owner: &wire::DocumentKey, key: Bytes) -> Result<bool, StoreError> {
+        let hash = keys::parse_number(keys::unscoped(&key));
+        let is_own = self.entry.own_hashes.zip(hash).is_some_and(|(own, hash)| own.contains(hash));
+        Ok(is_own
+            && !self.shard.transactions.conflicts(&key, true)
+            && self.claim_for(owner, key, 0)?.is_none())
+    }
+
     /// Writes the claim under `key`, or returns that of another document, unless it has the version `replaces`. A closed
     /// index has no conflicts.
-    pub(crate) fn claim_for(
+    fn claim_for(
         &mut self,
         owner: &wire::DocumentKey,
         key: Bytes,

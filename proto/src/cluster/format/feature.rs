@@ -80,6 +80,8 @@ pub enum Feature {
     BuildRounds,
     /// Apply ends a backfill step by its limits, and takes the claims of its documents.
     BulkBackfill,
+    /// A plain write takes the claims that belong to its own shard, without a transaction.
+    OwnClaims,
     /// The operation of an index build records the index's name.
     NamedBuilds,
     /// A rule or an index records the format that defined it, and keeps the meaning that it had there.
@@ -265,6 +267,7 @@ impl Feature {
             | Self::DefinitionHistory
             | Self::RestoredPages
             | Self::BulkBackfill
+            | Self::OwnClaims
             | Self::RecordedRestores
             | Self::UnicodeFolding
             | Self::WordFields
