@@ -25,7 +25,7 @@ const RECHECK_PAUSE: Pause = Pause { times: 10, min: MAINTAIN_EVERY, max: Durati
 const SEARCH_PAUSE: Pause = Pause { times: 100, min: Duration::from_secs(5), max: Duration::from_secs(3600) };
 /// The shortest step, so that a request behind it waits for less than a write takes.
 const SHORT_STEP_DOCUMENTS: usize = 64;
-const LONG_STEP_DOCUMENTS: usize = 4000;
+const LONG_STEP_DOCUMENTS: usize = 16_000;
 /// A step's claims stay locked in the other shards until it ends, and count against their limit of locks.
 const REMOTE_STEP_DOCUMENTS: usize = 1000;
 /// Without requests, the builds of this many collections of a shard start together. Most collections of a large catalog

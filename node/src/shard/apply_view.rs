@@ -14,7 +14,7 @@ mod tests;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
-use borough_node_storage::store::{KeyRange, Scan, StoreError};
+use borough_node_storage::store::{KeyRange, Scan, StoreError, Visited, Visitor};
 use borough_state::View;
 use borough_state::index::collection_of;
 use bytes::Bytes;
@@ -76,6 +76,11 @@ impl View for ApplyView<'_> {
             self.add_input(READ_FACTOR * (key.len() + value.len()))?;
             Ok((key, value))
         }))
+    }
+
+    /// The records are only lent, so the visitor reserves what it keeps.
+    fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
+        self.space.visit(range, reverse, visitor)
     }
 
     fn reserve(&self, written_bytes: usize) -> Result<(), StoreError> {

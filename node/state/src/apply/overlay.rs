@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
-use borough_node_storage::store::{KeyRange, StoreError};
+use borough_node_storage::store::{KeyRange, StoreError, Visited, Visitor, visit_scan};
 use bytes::Bytes;
 
 use crate::View;
 
 /// The memory of a change besides its key and value: in the map, the undo log and the batch.
-const CHANGE_BYTES: usize = 192;
+pub(crate) const CHANGE_BYTES: usize = 192;
 
 /// What a key holds in this batch: `Some(None)` is removed, `None` is not touched.
 type Change = Option<Option<Bytes>>;
@@ -160,6 +160,14 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
                 }
             }
         })
+    }
+
+    /// Lends the entries of [`Self::scan`] to `visitor`.
+    pub fn visit(&self, range: KeyRange, visitor: Visitor<'_>) -> Visited {
+        if self.changes.range::<Bytes, _>(range.clone()).next().is_some() {
+            return visit_scan(self.scan(range), visitor);
+        }
+        self.view.visit(range, false, visitor)
     }
 
     /// The values that this batch has written in `range`, in key order.

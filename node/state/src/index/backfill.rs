@@ -9,11 +9,12 @@
 mod tests;
 
 use std::collections::BTreeSet;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
-use borough_node_storage::store::{KeyRange, StoreError};
+use borough_node_storage::store::{KeyRange, StoreError, Visited, Visitor};
 use borough_proto::cluster::key::hash_id;
 use borough_proto::wire;
+use borough_query::language::path::Picker;
 use bytes::Bytes;
 
 use super::Index;
@@ -21,13 +22,16 @@ use super::references::Finder;
 use super::rows::ParsedKey;
 use super::tasks::{BAD_VALUE, DUPLICATE};
 use crate::apply::bytes_u64;
+use crate::apply::overlay::CHANGE_BYTES;
 use crate::documents::read;
-use crate::documents::record::Record;
+use crate::documents::record::{Borrowed, Record};
 use crate::reshard::Phase;
 use crate::{Apply, View, keys};
 
-/// Bytes of documents after which a step ends.
-const STEP_BYTES_MAX: u64 = 2 << 20;
+/// A step ends after this many bytes for each document that it may have, but within the following bounds.
+const DOCUMENT_BYTES: u64 = 512;
+const STEP_BYTES_MIN: u64 = 2 << 20;
+const STEP_BYTES_MAX: u64 = 8 << 20;
 
 /// The storage keys of a claim and of the document that needs it.
 type Needed = (Bytes, Bytes);
@@ -55,31 +59,38 @@ impl Index {
     /// The next step, of at most `limit` documents. Apply finds its end. Data format 8.
     pub fn next_step(&self, limit: usize) -> wire::Backfill {
         // Each document has many rows.
-        let limit = if self.info.has_many_rows() { limit.div_ceil(5) } else { limit };
+        let documents = bytes_u64(if self.info.has_many_rows() { limit.div_ceil(5) } else { limit });
+        let bytes = documents.saturating_mul(DOCUMENT_BYTES).clamp(STEP_BYTES_MIN, STEP_BYTES_MAX);
         // Every few bytes of text may give a row.
-        let bytes = if self.info.has_words() { STEP_BYTES_MAX / 16 } else { STEP_BYTES_MAX };
-        let limits = Some(wire::BackfillLimits { documents: bytes_u64(limit), bytes });
+        let bytes = if self.info.has_words() { bytes / 16 } else { bytes };
+        let limits = Some(wire::BackfillLimits { documents, bytes });
         wire::Backfill { index: self.info.id, after: self.cursor.clone(), limits, ..Default::default() }
     }
 }
 
-/// Visits the `records` within `limits`. Returns the last key that it has visited, if there are more.
+fn picker_of(info: &wire::IndexInfo) -> Picker {
+    Picker::new(info.fields.iter().map(|field| field.path.clone()).collect())
+}
+
+/// Visits the records that `lend` gives, within `limits`. Returns the last key that it has visited, if there are more.
 fn visit_step(
-    records: impl Iterator<Item = Result<(Bytes, Bytes), StoreError>>,
+    lend: impl FnOnce(Visitor<'_>) -> Visited,
     limits: Option<wire::BackfillLimits>,
-    mut visit: impl FnMut(&Bytes, &Bytes) -> Result<(), StoreError>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), StoreError>,
 ) -> Result<Option<Bytes>, StoreError> {
-    let (mut last, mut bytes) = (None, 0);
-    for (documents, entry) in (0_u64..).zip(records) {
-        if last.is_some() && limits.is_some_and(|max| documents >= max.documents || bytes >= max.bytes) {
-            return Ok(last);
+    let (mut documents, mut bytes, mut last, mut result) = (0_u64, 0_u64, None, Ok(()));
+    let ended = lend(&mut |key: &[u8], record: &[u8]| {
+        if last.is_some() {
+            return ControlFlow::Break(());
         }
-        let (key, record) = entry?;
-        visit(&key, &record)?;
-        bytes += bytes_u64(record.len());
-        last = Some(key);
-    }
-    Ok(None)
+        (documents, bytes) = (documents + 1, bytes + bytes_u64(record.len()));
+        if limits.is_some_and(|max| documents >= max.documents || bytes >= max.bytes) {
+            last = Some(Bytes::copy_from_slice(key));
+        }
+        result = visit(key, record);
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    })?;
+    result.map(|()| last.filter(|_| ended.is_break()))
 }
 
 /// Visits the documents of [`Index::next_step`], and returns a step that ends with the last of them.
@@ -87,10 +98,11 @@ fn read_step<V: View + ?Sized>(
     view: &V,
     index: &Index,
     limit: usize,
-    visit: impl FnMut(&Bytes, &Bytes) -> Result<(), StoreError>,
+    visit: impl FnMut(&[u8], &[u8]) -> Result<(), StoreError>,
 ) -> Result<wire::Backfill, StoreError> {
     let mut step = index.next_step(limit);
-    step.through = visit_step(view.scan(index.remaining(), false), step.limits.take(), visit)?;
+    step.through =
+        visit_step(|visitor| view.visit(index.remaining(), false, visitor), step.limits.take(), visit)?;
     Ok(step)
 }
 
@@ -105,7 +117,7 @@ pub fn next_backfill<V: View + ?Sized>(
 ) -> Result<(wire::Backfill, Vec<Bytes>), StoreError> {
     let mut documents = Vec::new();
     let step = read_step(view, index, limit, |key, _| {
-        documents.push(key.clone());
+        documents.push(Bytes::copy_from_slice(key));
         Ok(())
     })?;
     Ok((step, documents))
@@ -121,10 +133,10 @@ pub fn next_remote_claims<V: View + ?Sized>(
     limit: usize,
     own: wire::HashRange,
 ) -> Result<(wire::Backfill, Vec<wire::Claim>), StoreError> {
-    let mut claims = Vec::new();
+    let (mut claims, picker) = (Vec::new(), picker_of(&index.info));
     let step = read_step(view, index, limit, |key, record| {
         let subject = ParsedKey::parse(key)?;
-        for row in subject.rows(&index.info, &Record::decode(record)?).unwrap_or_default() {
+        for row in subject.picked_rows(&index.info, &Borrowed::decode(record)?, &picker).unwrap_or_default() {
             for claim in subject.claims(&index.info, &row).filter(|claim| !own.contains(hash_id(&claim.id))) {
                 claims.push(wire::Claim { key: Some(claim), owner: keys::parse_key(key), replaces: 0 });
             }
@@ -192,29 +204,46 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<Additions, StoreError> {
         // A target's documents may be outdated, and only its sources can tell whether they fit.
         let lists = self.header.phase() != Phase::Filling;
-        let duplicates: BTreeSet<_> = step.duplicates.iter().collect();
-        let (mut finder, mut found) = (Finder::for_listing(), Additions::default());
-        let ended_at = visit_step(self.overlay.scan(range), step.limits, |key, record| {
-            let (subject, record) = (ParsedKey::parse(key)?, Record::decode(record)?);
-            let is_orphan = lists && self.is_orphan(info, key, &record, &mut finder)?;
-            let rows = subject.rows(info, &record);
-            if is_orphan || (lists && rows.is_err()) {
-                found.violations.push((key.clone(), BAD_VALUE));
-            } else if duplicates.contains(key) {
-                found.violations.push((key.clone(), DUPLICATE));
-            }
-            for row in rows.unwrap_or_default() {
-                found.rows.push(subject.entry(info, &row, record.expires_ms));
-                // An expired document gets its claims too, because a prepared transaction may still keep it.
-                if step.claims.is_some() {
-                    let claims = subject.claims(info, &row);
-                    found.claims.extend(claims.map(|claim| (keys::stored_key(&claim), key.clone())));
+        let duplicates: BTreeSet<&[u8]> = step.duplicates.iter().map(|key| &key[..]).collect();
+        let (mut finder, picker) = (Finder::for_listing(), picker_of(info));
+        let (mut found, mut kept_bytes) = (Additions::default(), 0);
+        let ended_at = visit_step(
+            |visitor| self.overlay.visit(range, visitor),
+            step.limits,
+            |key, stored| {
+                let (subject, record) = (ParsedKey::parse(key)?, Borrowed::decode(stored)?);
+                let is_orphan = lists
+                    && info.reference.is_some()
+                    && self.is_orphan(
+                        info,
+                        key,
+                        &Record::decode(&Bytes::copy_from_slice(stored))?,
+                        &mut finder,
+                    )?;
+                let rows = subject.picked_rows(info, &record, &picker);
+                let is_misfit = is_orphan || (lists && rows.is_err());
+                if is_misfit || duplicates.contains(key) {
+                    found
+                        .violations
+                        .push((Bytes::copy_from_slice(key), if is_misfit { BAD_VALUE } else { DUPLICATE }));
                 }
-            }
-            found.documents += 1;
-            found.bytes += bytes_u64(record.body.len());
-            Ok(())
-        })?;
+                for row in rows.unwrap_or_default() {
+                    let entry = subject.entry(info, &row, record.expires_ms);
+                    kept_bytes += CHANGE_BYTES + entry.0.len() + entry.1.len();
+                    found.rows.push(entry);
+                    // An expired document gets its claims too, because a prepared transaction may still keep it.
+                    for claim in step.claims.iter().flat_map(|_| subject.claims(info, &row)) {
+                        let claim = keys::stored_key(&claim);
+                        kept_bytes += CHANGE_BYTES + claim.len() + key.len();
+                        found.claims.push((claim, Bytes::copy_from_slice(key)));
+                    }
+                }
+                self.overlay.reserve(kept_bytes + stored.len())?;
+                found.documents += 1;
+                found.bytes += bytes_u64(record.body.len());
+                Ok(())
+            },
+        )?;
         Ok(Additions { ended_at, ..found })
     }
 

@@ -9,14 +9,14 @@ use borough_proto::data::work::Work;
 use borough_proto::wire::value_change::Kind;
 use borough_proto::wire::{self, IndexInfo, OpStatus};
 use borough_query::index::row::{BadValue, Placed, Source, claims_of_row, partition_prefix, rows, rows_in};
-use borough_query::language::path::{Found, Lookup};
+use borough_query::language::path::{Found, Lookup, Picker};
 use bytes::Bytes;
 use prost::Message;
 
 use super::misfits::Rule;
 use super::{Index, number};
 use crate::apply::refusal::{Refusal, Stop};
-use crate::documents::record::Record;
+use crate::documents::record::{Borrowed, Record};
 use crate::{Apply, View, damaged, keys, status};
 
 /// The value of a row.
@@ -80,6 +80,17 @@ impl<'a> ParsedKey<'a> {
 
     pub fn rows(&self, index: &IndexInfo, record: &Record) -> Result<Vec<Placed>, BadValue> {
         rows(index, self.source(record))
+    }
+
+    /// [`Self::rows`] for many documents. `picker` has the paths of the index's fields.
+    pub fn picked_rows(
+        &self,
+        index: &IndexInfo,
+        record: &Borrowed<'_>,
+        picker: &Picker,
+    ) -> Result<Vec<Placed>, BadValue> {
+        let source = Source { id: self.id, sort: self.sort, flags: record.flags, body: record.body };
+        rows_in(index, source, &Lookup::new(record.body, &Work::unlimited()).expecting(picker))
     }
 
     /// The key and value under which `row` is stored.

@@ -113,6 +113,19 @@ fn a_step_that_ends_by_its_limits_equals_one_whose_end_the_leader_has_found() {
 }
 
 #[test]
+fn a_step_sees_the_earlier_entries_of_its_batch_and_the_last_of_equal_names() {
+    let twice = put("twice", r#"{"email":"first","n":1,"email":"last"}"#);
+    let mut shard = defined(unique(), [users(5), vec![twice]].concat());
+    let task = Some(with_claims(index(&shard).next_step(99), &[]));
+    let index_task = Some(Box::new(wire::IndexTask { task }));
+    let step = wire::Command { index_task, own_hashes: Some(ALL), ..Default::default() };
+    let entries = [(10, command(0, vec![unit(vec![delete("u0")])])), (11, step)];
+    crate::tests::apply_next(&shard.view, &|batch| shard.view.write(batch), &mut shard.memory, &entries);
+    let needed = audited(&shard);
+    assert!(needed.len() == 5 && needed.iter().all(|needed| has(&shard, needed)));
+}
+
+#[test]
 fn a_step_writes_its_own_shards_claims() {
     let partitioned = wire::IndexInfo { partition_scope: true, ..unique() };
     for (info, count) in

@@ -28,6 +28,7 @@ pub struct Lookup<'a, 'w> {
     is_paid: Cell<bool>,
     passes: Cell<u8>,
     outline: OnceCell<Outline<'a>>,
+    picker: Option<&'w Picker>,
 }
 
 /// How far a path leads into a document.
@@ -42,12 +43,24 @@ pub struct Reached<'a> {
 impl<'a, 'w> Lookup<'a, 'w> {
     /// The first lookup pays for reading the document.
     pub fn new(body: &'a [u8], work: &'w Work) -> Self {
-        Self { body, work, is_paid: Cell::new(false), passes: Cell::new(0), outline: OnceCell::new() }
+        Self {
+            body,
+            work,
+            is_paid: Cell::new(false),
+            passes: Cell::new(0),
+            outline: OnceCell::new(),
+            picker: None,
+        }
     }
 
     /// For a document that is about to be rewritten, which has to read it anyway.
     pub fn paid(body: &'a [u8], work: &'w Work) -> Self {
         Self { is_paid: Cell::new(true), ..Self::new(body, work) }
+    }
+
+    /// Makes [`Self::find_all`] as fast as [`Self::pick`] if it is asked for the paths of `picker`.
+    pub fn expecting(self, picker: &'w Picker) -> Self {
+        Self { picker: (!self.work.has_budget()).then_some(picker), ..self }
     }
 
     pub fn body(&self) -> &'a [u8] {
@@ -75,6 +88,10 @@ impl<'a, 'w> Lookup<'a, 'w> {
     pub fn find_all(&self, paths: &[&str]) -> PerPath<Found<'a>> {
         if paths.is_empty() || !self.pay(paths.iter().map(|path| path.len()).sum()) {
             return repeat_n(Found::NoObject, paths.len()).collect();
+        }
+        let picker = self.picker.filter(|picker| picker.paths() == paths);
+        if let Some(found) = picker.and_then(|picker| picker.pick(self.body)) {
+            return found;
         }
         if self.outline.get().is_none()
             && self.passes.get() < PASSES_MAX
