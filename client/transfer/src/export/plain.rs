@@ -6,8 +6,9 @@
 use std::borrow::Cow;
 
 use anyhow::{Context, Result, bail, ensure};
-use borough_client::{Client, Json, Keyed};
+use borough_client::Client;
 use borough_proto::rest::http_api::Record;
+use borough_query::language::path;
 use serde_json::{Map, Value};
 
 use super::output::Output;
@@ -19,7 +20,7 @@ pub async fn write(client: &Client, name: &str, args: &ExportArgs, out: &mut Out
     let mut pages = Pages { client, name, args, token: None, expiring: 0 };
     // The first documents decide which fields hold the keys.
     let mut documents = match super::single_document(client, name, args).await? {
-        Some(records) => pages.keyed(records)?,
+        Some(records) => pages.counted(records),
         None => pages.next().await?,
     };
     while documents.len() < PAGE as usize && pages.token.is_some() {
@@ -61,21 +62,19 @@ struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    async fn next(&mut self) -> Result<Vec<Keyed<Json>>> {
+    async fn next(&mut self) -> Result<Vec<Record>> {
         let mut request = super::pages(self.client, self.name, self.args);
         if let Some(token) = &self.token.take() {
             request = request.page_token(token).deadline(PAGE_DEADLINE);
         }
         let page = request.records().page().await?;
         self.token = page.next;
-        self.keyed(page.items)
+        Ok(self.counted(page.items))
     }
 
-    fn keyed(&mut self, records: Vec<Record>) -> Result<Vec<Keyed<Json>>> {
+    fn counted(&mut self, records: Vec<Record>) -> Vec<Record> {
         self.expiring += records.iter().filter(|record| record.expires_ms.is_some()).count();
-        let keyed =
-            |Record { id, sort, text, .. }| Ok(Keyed { id, sort, document: serde_json::from_str(&text)? });
-        records.into_iter().map(keyed).collect()
+        records
     }
 
     async fn omitted(&self) -> Vec<String> {
@@ -111,20 +110,20 @@ impl Fields {
     }
 
     /// Fields that hold the keys of all `documents`, or `id` and `sort` if nothing else stands there.
-    fn find(documents: &[Keyed<Json>]) -> Result<Self> {
+    fn find(documents: &[Record]) -> Result<Self> {
         let usual = |sorted: bool| Self { id: "id".to_owned(), sort: sorted.then(|| "sort".to_owned()) };
         let Some(first) = documents.first() else { return Ok(usual(false)) };
         if first.sort.is_none() {
             return Ok(usual(false));
         }
-        let bodies = documents.iter().map(|document| Ok((document, members(&document.document)?)));
-        let bodies: Vec<(&Keyed<Json>, Map<String, Value>)> = bodies.collect::<Result<_>>()?;
+        let bodies = documents.iter().map(|document| Ok((document, members(&document.text)?)));
+        let bodies: Vec<(&Record, Map<String, Value>)> = bodies.collect::<Result<_>>()?;
         // Whether all of them hold their id, or sort key, in the field.
-        let all = |field: &str, key: fn(&Keyed<Json>) -> Option<&str>| {
+        let all = |field: &str, key: fn(&Record) -> Option<&str>| {
             bodies.iter().all(|(document, body)| text(body.get(field)).as_deref() == key(document))
         };
         let names = || bodies.iter().take(1).flat_map(|(_, body)| body.keys());
-        let holder = |preferred: &str, other: Option<&str>, key: fn(&Keyed<Json>) -> Option<&str>| {
+        let holder = |preferred: &str, other: Option<&str>, key: fn(&Record) -> Option<&str>| {
             let mut names: Vec<&String> = names().collect();
             names.sort_by_key(|name| name.as_str() != preferred);
             names.into_iter().find(|name| other != Some(name.as_str()) && all(name, key)).cloned()
@@ -135,21 +134,21 @@ impl Fields {
             return Ok(Self { id, sort: Some(sort) });
         }
         let usual = usual(true);
-        for (document, body) in &bodies {
-            usual.missing(document, body)?;
+        for document in documents {
+            usual.missing(document)?;
         }
         Ok(usual)
     }
 
     /// The members of the key that the document lacks.
-    fn missing(&self, document: &Keyed<Json>, body: &Map<String, Value>) -> Result<Vec<(&str, String)>> {
+    fn missing(&self, document: &Record) -> Result<Vec<(&str, String)>> {
         let keys = [(Some(&self.id), Some(&document.id)), (self.sort.as_ref(), document.sort.as_ref())];
         let mut missing = Vec::new();
         for (field, key) in keys.into_iter().filter_map(|(field, key)| Some((field?, key?))) {
-            match body.get(field) {
+            match path::member(&document.text, field) {
                 None => missing.push((field.as_str(), key.clone())),
-                held => ensure!(
-                    text(held).as_ref() == Some(key),
+                Some(held) => ensure!(
+                    text(serde_json::from_str::<Value>(held).ok().as_ref()).as_ref() == Some(key),
                     "{} holds another value in `{field}`: use --full, or name other fields for its key with --id and --sort",
                     name(document)
                 ),
@@ -159,9 +158,9 @@ impl Fields {
     }
 
     /// The document with its key.
-    fn line<'a>(&self, document: &'a Keyed<Json>) -> Result<Cow<'a, str>> {
-        let json = document.document.get();
-        let missing = self.missing(document, &members(&document.document)?)?;
+    fn line<'a>(&self, document: &'a Record) -> Result<Cow<'a, str>> {
+        let json = document.text.trim_ascii();
+        let missing = self.missing(document)?;
         if missing.is_empty() {
             return Ok(json.into());
         }
@@ -169,7 +168,9 @@ impl Fields {
         let mut line = String::with_capacity(json.len() + 64);
         for (field, key) in missing {
             line.push(if line.is_empty() { '{' } else { ',' });
-            line.push_str(&format!("{}:{}", Value::from(field), Value::from(key)));
+            line.push_str(&serde_json::to_string(field)?);
+            line.push(':');
+            line.push_str(&serde_json::to_string(&key)?);
         }
         if !rest.trim_start().starts_with('}') {
             line.push(',');
@@ -179,8 +180,8 @@ impl Fields {
     }
 }
 
-fn members(document: &Json) -> Result<Map<String, Value>> {
-    serde_json::from_str(document.get()).context("read a document")
+fn members(document: &str) -> Result<Map<String, Value>> {
+    serde_json::from_str(document).context("read a document")
 }
 
 /// A string's text or an integer's decimal form: what can be a key.
@@ -192,7 +193,7 @@ fn text(value: Option<&Value>) -> Option<String> {
     }
 }
 
-fn name(document: &Keyed<Json>) -> String {
+fn name(document: &Record) -> String {
     match &document.sort {
         None => format!("document {:?}", document.id),
         Some(sort) => format!("item {:?}/{sort:?}", document.id),
@@ -202,19 +203,22 @@ fn name(document: &Keyed<Json>) -> String {
 /// A document may have been written with line ends between its tokens (inside strings they are always
 /// escaped); a blank there means the same and keeps it on one line.
 pub fn one_line(document: &str) -> Cow<'_, str> {
-    if document.contains(['\n', '\r']) { document.replace(['\n', '\r'], " ").into() } else { document.into() }
+    if memchr::memchr2(b'\n', b'\r', document.as_bytes()).is_some() {
+        document.replace(['\n', '\r'], " ").into()
+    } else {
+        document.into()
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn item(id: &str, sort: Option<&str>, document: &str) -> Keyed<Json> {
-        let document = serde_json::value::RawValue::from_string(document.to_owned()).unwrap();
-        Keyed { id: id.to_owned(), sort: sort.map(str::to_owned), document }
+    fn item(id: &str, sort: Option<&str>, document: &str) -> Record {
+        Record::new(id.to_owned(), sort.map(str::to_owned), document.to_owned(), None)
     }
 
-    fn lines(documents: &[Keyed<Json>]) -> Result<Vec<String>> {
+    fn lines(documents: &[Record]) -> Result<Vec<String>> {
         let fields = Fields::find(documents)?;
         documents.iter().map(|document| Ok(fields.line(document)?.into_owned())).collect()
     }
@@ -228,7 +232,7 @@ mod tests {
     #[test]
     fn documents_have_their_key_and_are_otherwise_as_they_were_sent() {
         let documents =
-            [item("a\"b", None, "{}"), item("2", None, r#"{ "n" : 1.0}"#), item("3", None, r#"{"id":3 }"#)];
+            [item("a\"b", None, "{}"), item("2", None, r#"{ "n" : 1.0}"#), item("3", None, r#" {"id":3 } "#)];
         let expected = [r#"{"id":"a\"b"}"#, r#"{"id":"2", "n" : 1.0}"#, r#"{"id":3 }"#];
         assert_eq!(lines(&documents).unwrap(), expected);
     }
@@ -256,6 +260,7 @@ mod tests {
         let foreign = [item("7", Some("a"), r#"{"id":8}"#)];
         let error = lines(&foreign).unwrap_err().to_string();
         assert!(error.contains("item \"7\"/\"a\" holds another value in `id`"), "{error}");
+        assert!(lines(&[item("7", Some("a"), r#"{"id":"7","\u0069d":null}"#)]).is_err());
         let given = Fields { id: "user".to_owned(), sort: Some("at".to_owned()) };
         assert_eq!(given.line(&foreign[0]).unwrap(), r#"{"user":"7","at":"a","id":8}"#);
     }

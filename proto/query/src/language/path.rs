@@ -91,6 +91,18 @@ pub fn find<'a>(document: &'a [u8], path: &str) -> Found<'a> {
     found.first().copied().unwrap_or(Found::NoObject)
 }
 
+/// The JSON of the last member of `object` with this name, even if it is null.
+pub fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
+    let mut found = None;
+    skim::members(object.as_bytes(), |own, json, _| {
+        if own == name.as_bytes() {
+            found = Some(json);
+        }
+        true
+    })?;
+    std::str::from_utf8(found?).ok()
+}
+
 /// The JSON of each element of the array that was `found` at `path`. Empty if it is missing, and `None` if it is no
 /// array. With `[]`, these are the values that the whole path leads to, other than null.
 pub fn elements<'a>(found: Found<'a>, path: &str) -> Option<Vec<&'a str>> {

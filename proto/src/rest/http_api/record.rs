@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 
+use bytes::{BufMut as _, BytesMut};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use serde_json::value::RawValue;
 
@@ -24,6 +25,24 @@ pub struct Record {
 impl Record {
     pub fn new(id: String, sort: Option<String>, text: String, expires_ms: Option<u64>) -> Self {
         Self { id, sort, text, expires_ms }
+    }
+
+    /// Appends the JSON of a stored document's record. Its body is known to be valid, so it is not parsed.
+    #[doc(hidden)]
+    pub fn put_stored(out: &mut BytesMut, document: wire::Document) {
+        // Writing to memory cannot fail, and a record always serialises.
+        if document.body.is_empty() || !is_inline(&document.body) {
+            let _ = serde_json::to_writer(out.writer(), &Self::from(document));
+            return;
+        }
+        let wire::Document { id, sort, expires_ms, body, .. } = document;
+        let (id, sort, expires) = (Cow::from(id), sort.map(Cow::from), expires_ms.map(format_time));
+        let _ =
+            serde_json::to_writer(out.writer(), &Encoded { id, sort, expires, document: None, text: None });
+        out.truncate(out.len() - "}".len());
+        for part in [&b",\"document\":"[..], &body[..], &b"}"[..]] {
+            out.extend_from_slice(part);
+        }
     }
 }
 
@@ -54,11 +73,15 @@ struct Encoded<'a> {
     text: Option<Cow<'a, str>>,
 }
 
+/// Whether a document keeps its exact bytes as a JSON value on one line.
+fn is_inline(text: &[u8]) -> bool {
+    text.trim_ascii().len() == text.len() && !text.contains(&b'\n') && !text.contains(&b'\r')
+}
+
 impl Serialize for Record {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let text = self.text.as_str();
-        let inline = text.trim_ascii().len() == text.len() && !text.contains('\n') && !text.contains('\r');
-        let document = inline.then(|| serde_json::from_str(text).ok()).flatten();
+        let document = is_inline(text.as_bytes()).then(|| serde_json::from_str(text).ok()).flatten();
         Encoded {
             id: Cow::from(&self.id),
             sort: self.sort.as_ref().map(Cow::from),
@@ -117,4 +140,22 @@ impl BatchRestore {
 pub fn parse_time(text: &str) -> Option<u64> {
     let time: jiff::Timestamp = text.parse().ok()?;
     Some(u64::try_from(time.as_millisecond()).unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_document_is_written_as_its_record_is() {
+        for body in [r#"{"a": "\n}"}"#, " {}", "{\n}", "{\r}", ""] {
+            for (sort, expires_ms) in [(None, None), (Some("s".to_owned()), Some(1500))] {
+                let (id, body) = ("a\"".to_owned(), body.into());
+                let document = wire::Document { id, sort, expires_ms, body, ..Default::default() };
+                let mut out = BytesMut::new();
+                Record::put_stored(&mut out, document.clone());
+                assert_eq!(out, serde_json::to_string(&Record::from(document)).unwrap());
+            }
+        }
+    }
 }

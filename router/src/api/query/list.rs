@@ -161,7 +161,7 @@ impl Page {
         self.left = self.left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(document.body.len());
         if self.full {
-            self.items.push(|out| put_json(out, &Record::from(document)));
+            self.items.push(|out| Record::put_stored(out, document));
             return;
         }
         let flags = if self.stored { 0 } else { document.flags };

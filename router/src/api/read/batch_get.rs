@@ -210,7 +210,7 @@ pub(super) fn put_item(
             put_etag_json(out, document.version);
             if query.full {
                 out.put_slice(b",\"record\":");
-                put_json(out, &Record::from(document));
+                Record::put_stored(out, document);
             } else {
                 out.put_slice(b",\"document\":");
                 let flags = if query.stored { 0 } else { document.flags };
