@@ -15,15 +15,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use borough_node_storage::store::StoreError;
+use borough_node_storage::store::snapshot::VersionedSpace;
+use borough_node_storage::store::{KeyRange, Scan, StoreError};
 use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::{ClusterMap, GroupId, wire};
-use borough_state::SweepLimits;
 use borough_state::dedup::retention::KeyLimits;
+use borough_state::{SweepLimits, View};
+use bytes::Bytes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::apply_view::cached;
 use super::{Shard, ShardMachine, stamp};
+use crate::base::cache::Cache;
 use crate::base::clock::{self, now_ms};
 use crate::raft::proposal;
 
@@ -175,6 +179,22 @@ impl<'a> SweepRound<'a> {
     }
 }
 
+/// Takes documents from the cache, as apply will. A plan needs only their sizes, so it may race with apply.
+struct PlanView<'a> {
+    space: &'a VersionedSpace,
+    cache: &'a Cache,
+}
+
+impl View for PlanView<'_> {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        cached(self.cache, Some(self.space.instance()), key).map_or_else(|| self.space.get(key), Ok)
+    }
+
+    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
+        self.space.scan(range, reverse)
+    }
+}
+
 /// The inputs that decide what one sweep removes.
 struct SweepPlanner {
     now_ms: u64,
@@ -230,7 +250,7 @@ impl SweepPlanner {
         let first_left = shard.machine.emptied.first_left(&space.space, &self.deleted)?;
         let to_empty = first_left.map(|id| id..id + 1);
         borough_state::sweep_due(
-            &space.space,
+            &PlanView { space: &space.space, cache: &shard.machine.cache },
             &header,
             self.now_ms,
             limits,
