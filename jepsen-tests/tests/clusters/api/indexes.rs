@@ -18,6 +18,7 @@ mod queries;
 mod results;
 mod search;
 mod shortcuts;
+mod skips;
 mod sorting;
 mod times;
 mod transactions;
@@ -54,6 +55,7 @@ async fn contract() -> Result<()> {
     results.push(Box::pin(updates::run_large(&cluster)).await);
     let mut cases = Cases::new();
     cases.run("nulls, nested fields, large numbers and large documents", queries::nulls(http)).await;
+    cases.run("a long skip over several nodes", skips::run(http)).await;
     cases.run("commands, export and import", commands::round_trip(http)).await;
     cases.run("messages escape the control characters of keys", escapes::run(http)).await;
     cases.run("all indexes match their documents", commands::check(http)).await;

@@ -39,6 +39,7 @@ async fn contract() -> Result<()> {
     cases.run("an order removes no document", Box::pin(super::results::missing_fields(cluster))).await;
     cases.run("the oldest index decides on case", Box::pin(super::results::letter_case(http))).await;
     cases.run("ids have one order, however they are stored", super::results::ids(http)).await;
+    cases.run("a long skip in one node", super::skips::run(http)).await;
     cases.run("a feed reads little more than its page", feed(http)).await;
     cases.run("a node merges its shards, from a cache that follows writes", super::cost::run(cluster)).await;
     cases.run("GET and :count take IN and elements", in_urls(http)).await;
