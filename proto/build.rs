@@ -42,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.IndexScanReply.groups")
         .boxed(".borough.v1.Unit.step")
         .boxed(".borough.v1.Unit.checked_cascades")
+        .boxed(".borough.v1.Unit.filter")
         .boxed(".borough.v1.UnitReply.step")
         .boxed(".borough.v1.UnitReply.leases")
         .boxed(".borough.v1.Command.subscription_task")

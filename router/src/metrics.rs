@@ -34,7 +34,7 @@ macro_rules! routes {
 routes! {
     Get = "get", Put = "put", Post = "post", Patch = "patch", Delete = "delete", List = "list",
     BatchGet = "batch_get", BatchWrite = "batch_write", Transact = "transact", Watch = "watch",
-    Add = "add", Update = "update", DeleteAll = "delete_all",
+    Add = "add", Update = "update", DeleteAll = "delete_all", WriteMany = "write_many",
     Count = "count", Aggregate = "aggregate", Pull = "pull", Lease = "lease", Admin = "admin", Other = "other",
 }
 
@@ -69,6 +69,7 @@ impl Route {
             | Self::Add
             | Self::Update
             | Self::DeleteAll
+            | Self::WriteMany
             | Self::Count
             | Self::Aggregate
             | Self::Lease => Class::Data,

@@ -146,6 +146,15 @@ table! { |method|
     // The handler checks every collection.
     Target::DeleteAll { collection: None, id } => "/v1/partitions/{id}:deleteAll",
         spec(Post, Route::DeleteAll, Need::Write).id(id);
+    // The handler also checks `read`.
+    Target::WriteMany { collection, id: None, deletes: false } => "/v1/{collection}:updateMany",
+        spec(Post, Route::WriteMany, Need::Write).collection(collection);
+    Target::WriteMany { collection, id: Some(id), deletes: false } => "/v1/{collection}/{id}:updateMany",
+        spec(Post, Route::WriteMany, Need::Write).collection(collection).id(id);
+    Target::WriteMany { collection, id: None, deletes: true } => "/v1/{collection}:deleteMany",
+        spec(Post, Route::WriteMany, Need::Write).collection(collection);
+    Target::WriteMany { collection, id: Some(id), deletes: true } => "/v1/{collection}/{id}:deleteMany",
+        spec(Post, Route::WriteMany, Need::Write).collection(collection).id(id);
     Target::Partition { collection, id } => "/v1/{collection}/{id}:list",
         spec(Get, Route::Get, Need::Read).collection(collection).id(id);
     Target::Count { collection } => "/v1/{collection}:count",

@@ -339,11 +339,7 @@ impl Transport {
     ) -> Result<http_api::WriteManyReply> {
         check_scope(call, collection, partition)?;
         let _writing = call.cache.as_deref().filter(|_| request.step.is_some()).map(Cache::writing_any);
-        match self {
-            Self::Rest(rest) => rest.write_many(call, collection, partition, request).await,
-            #[cfg(feature = "direct")]
-            Self::Direct(_) => Err(Error::NeedsRouter { operation: call.operation.clone() }),
-        }
+        either!(self.write_many(call, collection, partition, request))
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {

@@ -190,6 +190,8 @@ impl Estimator {
         let mut cost = items * ITEM + cascade_cost(indexes, command);
         let mut documents = BTreeMap::<Bytes, DocumentUse>::new();
         let first = self.items.fetch_add(items as u64, Relaxed);
+        // Apply ends such a unit early if its documents are large.
+        let is_by_filter = command.units.iter().all(|unit| unit.filter.is_some());
         for (number, op) in (first..).zip(command.units.iter().flat_map(|unit| &unit.ops)) {
             let rules =
                 map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref());
@@ -197,7 +199,7 @@ impl Estimator {
             cost = cost.saturating_add(effort.sent * sent_byte + effort.fixed.saturating_mul(EFFORT));
             let has_condition = op.options.as_ref().is_some_and(|options| options.condition.is_some());
             let is_edit = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
-            let weight = if has_condition || is_edit { 1 } else { sample_weight(number) };
+            let weight = if has_condition || (is_edit && !is_by_filter) { 1 } else { sample_weight(number) };
             if weight == 0 && effort.sent < PUT_BYTES_MIN {
                 continue;
             }

@@ -39,9 +39,14 @@ struct Credit {
     at: Instant,
 }
 
+/// The documents that `command` writes as a batch or by a filter.
+fn items(command: &wire::Command) -> usize {
+    command.units.iter().map(|unit| if unit.filter.is_some() { unit.ops.len() } else { 1 }).sum()
+}
+
 /// The size of `command` if it is a bulk write. A step of a transaction is none, because others wait for its locks.
 fn bulk_bytes(command: &wire::Command) -> Option<usize> {
-    let items = command.units.len();
+    let items = items(command);
     if items < 2 || command.units.iter().any(|unit| unit.step.is_some()) {
         return None;
     }
@@ -56,7 +61,7 @@ impl Throttle {
         debt: impl Fn() -> f64,
         deadline: Instant,
     ) -> bool {
-        if command.units.len() < 2 || debt() < DEBT_MIN {
+        if items(command) < 2 || debt() < DEBT_MIN {
             return true;
         }
         let Some(bytes) = bulk_bytes(command) else { return true };

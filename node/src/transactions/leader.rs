@@ -217,7 +217,12 @@ impl Leader {
         }
         let ops = command.units.iter().flat_map(|unit| &unit.ops);
         // Apply would ignore the mark, and run the jobs again.
-        if ops.clone().any(|op| op.restored().is_some()) && !self.map().has(Feature::RestoredEvents) {
+        let is_marked_early =
+            ops.clone().any(|op| op.restored().is_some()) && !self.map().has(Feature::RestoredEvents);
+        // Replicas of release 0.7 would ignore a filter.
+        let is_filtered_early = command.units.iter().any(|unit| unit.filter.is_some())
+            && !self.map().has(Feature::WritesByFilter);
+        if is_marked_early || is_filtered_early {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
         self.admit_events(ops.clone())?;

@@ -142,6 +142,7 @@ impl Transaction {
         wire::Unit {
             ops,
             idempotency: self.unit.idempotency.clone().filter(|_| shard == self.home),
+            filter: self.unit.filter.clone(),
             ..Default::default()
         }
     }
@@ -167,7 +168,9 @@ impl Transaction {
             !matches!(op.action, Some(Action::Check(_) | Action::Reindex(_))) && op.in_steps().is_none()
         };
         let mut changes = self.parts.values().flat_map(|part| &part.changes);
-        self.unit.ops.iter().filter(writes).any(|op| Some(key_of(op)) == claim.owner)
+        // A write by filter may have skipped the owner. If it is refused, its documents are written one by one.
+        self.unit.filter.is_none()
+            && self.unit.ops.iter().filter(writes).any(|op| Some(key_of(op)) == claim.owner)
             && !changes.any(|change| change.claim == claim.key && change.owner == claim.owner)
     }
 

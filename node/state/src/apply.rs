@@ -360,7 +360,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(txn::blocked(unit));
         }
         let before = self.begin_unit();
-        let ops = self.run(&unit.ops)?;
+        let ops = self.run(unit)?;
         let succeeded = ops.iter().all(wire::OpReply::succeeded);
         let needs_claims = succeeded && !self.claim_gained()?;
         self.end_unit(before, succeeded && !needs_claims);

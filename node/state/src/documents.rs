@@ -3,6 +3,7 @@
 pub(crate) mod add;
 pub mod copy;
 pub(crate) mod delete_all;
+mod filter;
 pub mod install;
 pub(crate) mod merge;
 pub(crate) mod operation;

@@ -1,4 +1,5 @@
 //! Reads that take several requests: queries, counts, lookups by a unique value and consistent multi-document reads.
+//! Writes by filter run here too, because they find their documents by a query.
 //!
 //! If one shard fails, the read fails. There are no partial results.
 
@@ -11,6 +12,7 @@ use tokio::time::Instant;
 mod aggregate;
 pub mod costly;
 mod expand;
+mod many;
 mod omission;
 mod pace;
 mod query;

@@ -121,6 +121,15 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(answer.map_err(nothing_applied)?.body.units.pop().unwrap_or_default().ops)
     }
 
+    /// Sends the batches of a write by filter. The right to write them is for its caller to check.
+    pub(super) async fn send_units(
+        &self,
+        shard: ShardId,
+        units: Vec<wire::Unit>,
+    ) -> Result<Answer<wire::CommandReply>, ForwardError> {
+        Box::pin(self.forwarder.write(shard, units, self.deadline)).await
+    }
+
     /// The claims of an index are stored like a collection under its id, and can name any document.
     fn check_key(&self, shard: ShardId, collection: u32, id: &str) -> Result<(), ForwardError> {
         match self.map.index(collection) {

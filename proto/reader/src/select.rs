@@ -511,7 +511,11 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     fn pending(&self, run: &Run<'_>, after: Option<Bytes>) -> Result<Vec<Pending>, ForwardError> {
-        let shards = self.shards_of(run.selection)?;
+        let mut shards = self.shards_of(run.selection)?;
+        if let Some(hashes) = run.selection.scan.hashes {
+            let overlaps = |info: &wire::ShardInfo| info.first <= hashes.last && hashes.first <= info.last;
+            shards.retain(|&shard| self.map.shard(shard).is_none_or(overlaps));
+        }
         Ok(shards.into_iter().map(|shard| Pending { shard, through: after.clone(), last: None }).collect())
     }
 

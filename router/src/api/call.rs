@@ -156,7 +156,15 @@ impl<'a> Call<'a> {
     /// # Errors
     /// 403.
     pub fn may_access(&self, right: Right, collection: &str, id: &str) -> Result<(), Refusal> {
-        let allowed = self.caller.may(right, Some(collection), Ids::One(id));
+        self.may_access_all(right, collection, Some(id))
+    }
+
+    /// The same for all documents of one id, or else of the collection.
+    ///
+    /// # Errors
+    /// 403.
+    pub fn may_access_all(&self, right: Right, collection: &str, id: Option<&str>) -> Result<(), Refusal> {
+        let allowed = self.caller.may(right, Some(collection), id.map_or(Ids::All, Ids::One));
         allowed.map_err(|denied| self.app.deny(self.head, self.caller, denied))
     }
 

@@ -13,7 +13,7 @@ use super::preconditions::{check_batch, check_post, check_unversioned};
 use super::query::{self, list, search};
 use super::read::{batch_get, document};
 use super::watch::watcher::Subject;
-use super::write::{self, batch_write, delete_all, transact};
+use super::write::{self, batch_write, delete_all, many, transact};
 use super::{subscriptions, unused_body, watch};
 use crate::http::answer::plain;
 use crate::http::path::{SLASH_HINT, Target};
@@ -42,6 +42,9 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         }
         Target::DeleteAll { collection, id } => {
             Box::pin(delete_all::delete_all(call, body, collection.as_deref(), id)).await
+        }
+        Target::WriteMany { collection, id, deletes } => {
+            Box::pin(many::write_many(call, body, collection, id.as_deref(), *deletes)).await
         }
         Target::Collection { collection } => list_or_create(call, body, collection).await,
         Target::Partition { collection, id } => {

@@ -4,6 +4,7 @@ pub mod batch_write;
 mod cascades;
 pub mod delete_all;
 mod exact_expiry;
+pub mod many;
 mod own_id;
 pub mod transact;
 

@@ -109,6 +109,12 @@ pub enum Target<'a> {
         collection: Option<Cow<'a, str>>,
         id: Cow<'a, str>,
     },
+    /// `:updateMany` and `:deleteMany`, after `/v1/{collection}` or `/v1/{collection}/{id}`
+    WriteMany {
+        collection: Cow<'a, str>,
+        id: Option<Cow<'a, str>>,
+        deletes: bool,
+    },
     /// `/admin/v1/collections/{name}/indexes`
     Indexes {
         name: Cow<'a, str>,
@@ -346,6 +352,11 @@ impl<'a> Target<'a> {
                     let id = Some(key(id, "id", ID_BYTES_MAX)?);
                     return Ok(Self::Aggregate { collection: decode(collection, "collection")?, id });
                 }
+                if let Some((id, verb @ ("updateMany" | "deleteMany"))) = id.rsplit_once(':') {
+                    no_colon(id)?;
+                    let (collection, id) = (decode(collection, "collection")?, key(id, "id", ID_BYTES_MAX)?);
+                    return Ok(Self::WriteMany { collection, id: Some(id), deletes: verb == "deleteMany" });
+                }
                 let (id, size) = id.strip_suffix(":size").map_or((id, false), |id| (id, true));
                 no_colon(id)?;
                 let (collection, id) = (decode(collection, "collection")?, key(id, "id", ID_BYTES_MAX)?);
@@ -445,13 +456,17 @@ impl<'a> Target<'a> {
             Some((name, "aggregate")) => {
                 Ok(Self::Aggregate { collection: decode(name, "collection")?, id: None })
             }
+            Some((name, verb @ ("updateMany" | "deleteMany"))) => {
+                let collection = decode(name, "collection")?;
+                Ok(Self::WriteMany { collection, id: None, deletes: verb == "deleteMany" })
+            }
             Some((name, "size")) => Ok(Self::Size { collection: decode(name, "collection")?, id: None }),
             Some((name, "pull")) => worker(name, WorkerMethod::Pull),
             Some((name, "acknowledge")) => worker(name, WorkerMethod::Acknowledge),
             Some((name, "extendLease")) => worker(name, WorkerMethod::ExtendLease),
             Some((_, method)) => Err(no_such_path(path).detail(&format!(
                 "unknown method {method:?}: collections support :batchGet, :batchWrite, :count, :query, :aggregate, \
-                 :size, :watch, :pull, :acknowledge and :extendLease"
+                 :updateMany, :deleteMany, :size, :watch, :pull, :acknowledge and :extendLease"
             ))),
         }
     }
@@ -488,7 +503,7 @@ fn outside_api(path: &str) -> Refusal {
 /// A raw `:` after an id starts a custom method.
 fn no_colon(id: &str) -> Result<(), Refusal> {
     if id.contains(':') {
-        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :aggregate, :add, :update, :deleteInSteps and :deleteAll, and GET :list, :size";
+        let detail = "a `:` in an id must be percent-encoded as %3A; the only custom methods are POST :query, :aggregate, :add, :update, :updateMany, :deleteMany, :deleteInSteps and :deleteAll, and GET :list, :size";
         let refusal = Refusal::new(ProblemType::BadId, detail).field("id");
         let hint = "to watch one id, use /v1/partitions/{id}:watch";
         return Err(if id.ends_with(":watch") { refusal.detail(hint) } else { refusal });

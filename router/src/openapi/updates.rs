@@ -1,9 +1,10 @@
-//! `:update`, `:deleteAll` and `:deleteInSteps`.
+//! `:update`, `:deleteAll`, `:deleteInSteps` and the writes by filter.
 
 #![expect(dead_code, reason = "only their descriptions are used")]
 
 use borough_proto::rest::http_api::{
     BatchUpdate, DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, UpdateRequest,
+    WriteManyReply, WriteManyRequest,
 };
 use borough_proto::rest::openapi::Document;
 
@@ -18,7 +19,11 @@ use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, Wr
         delete_all,
         delete_partition,
         delete_document_in_steps,
-        delete_item_in_steps
+        delete_item_in_steps,
+        update_many,
+        update_many_items,
+        delete_many,
+        delete_many_items
     ),
     components(schemas(BatchUpdate))
 )]
@@ -27,7 +32,7 @@ pub struct Routes;
 /// Makes the bodies of deletions optional. An `Option` in their description would also allow `null`.
 pub(super) fn allow_empty_bodies(api: &mut serde_json::Value) {
     let paths = api.get_mut("paths").and_then(serde_json::Value::as_object_mut).into_iter().flatten();
-    for (_, item) in paths.filter(|(path, _)| path.contains(":delete")) {
+    for (_, item) in paths.filter(|(path, _)| path.contains(":delete") && !path.ends_with("Many")) {
         if let Some(required) = item.pointer_mut("/post/requestBody/required") {
             *required = false.into();
         }
@@ -89,3 +94,47 @@ fn delete_document_in_steps() {}
     responses((status = 200, description = "One step was applied. Repeat until `done`, each time with a new idempotency key.", body = StepwiseDeletion),
         ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn delete_item_in_steps() {}
+
+/// Update all documents that match a filter
+///
+/// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
+/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+#[utoipa::path(post, path = "/v1/{collection}:updateMany", operation_id = "updateMany", tag = "documents",
+    params(InCollection, Idempotency, Session, Timeout),
+    request_body(content = WriteManyRequest, example = json!({"filter": "status = \"open\"", "update": {"set": {"status": "closed"}}})),
+    responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
+        (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn update_many() {}
+
+/// Update all items of one id that match a filter
+///
+/// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
+/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+#[utoipa::path(post, path = "/v1/{collection}/{id}:updateMany", operation_id = "updateManyItems", tag = "partitions",
+    params(InCollection, OfId, Idempotency, Session, Timeout),
+    request_body(content = WriteManyRequest, example = json!({"filter": "read = false", "update": {"set": {"read": true}}})),
+    responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
+        (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn update_many_items() {}
+
+/// Delete all documents that match a filter
+///
+/// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
+/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+#[utoipa::path(post, path = "/v1/{collection}:deleteMany", operation_id = "deleteMany", tag = "documents",
+    params(InCollection, Idempotency, Session, Timeout),
+    request_body(content = WriteManyRequest, example = json!({"filter": "status = \"closed\""})),
+    responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
+        (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn delete_many() {}
+
+/// Delete all items of one id that match a filter
+///
+/// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
+/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+#[utoipa::path(post, path = "/v1/{collection}/{id}:deleteMany", operation_id = "deleteManyItems", tag = "partitions",
+    params(InCollection, OfId, Idempotency, Session, Timeout),
+    request_body(content = WriteManyRequest, example = json!({"filter": "read = true"})),
+    responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
+        (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
+fn delete_many_items() {}

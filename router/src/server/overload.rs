@@ -43,6 +43,7 @@ fn window_weight(route: Route, weight: u32) -> usize {
             | Route::BatchGet
             | Route::BatchWrite
             | Route::DeleteAll
+            | Route::WriteMany
     );
     (weight as usize * if is_many { MANY_FACTOR } else { 1 }).min(LOAD_MIN)
 }

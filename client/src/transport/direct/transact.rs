@@ -1,11 +1,13 @@
-//! Transactions, snapshots and deletions in steps.
+//! Transactions, snapshots, deletions in steps and writes by filter.
 
 use borough_proto::rest::error::Problem;
 use borough_proto::rest::http_api::{
-    DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp,
+    DeleteAllRequest, DeleteInStepsRequest, Deletion, StepwiseDeletion, TransactionOp, WriteManyReply,
+    WriteManyRequest,
 };
 use borough_proto::wire;
 use borough_query::writes::write::delete_all::{self, Scope};
+use borough_query::writes::write::many::WriteMany;
 use borough_query::writes::write::status::Named;
 use borough_query::writes::write::transaction::{Transaction, resolve_ids};
 use borough_query::writes::write::{check_item, in_steps};
@@ -64,6 +66,24 @@ impl Direct {
         let named = Named::new(&key.collection, &key.id, key.sort.as_deref());
         in_steps::conclude(&way.forwarder.watch().map(), named, &reply)
             .map_err(|refused| call.refused(refused))
+    }
+
+    pub async fn write_many(
+        &self,
+        call: &Call,
+        collection: &str,
+        partition: Option<&str>,
+        request: &WriteManyRequest,
+    ) -> Result<WriteManyReply> {
+        let mut way = self.way_to(call, partition).await?;
+        let info = way.any_collection(collection).await?;
+        let planned = WriteMany::new(&way.map, info, partition, request.clone(), rand::random);
+        let (write, step) = planned.map_err(|problem| call.refused(problem))?;
+        if let Some(cursor) = step.cursor().filter(|_| step.batches.is_empty()) {
+            way.plan(|map| write.plan(map, cursor).map(drop)).await?;
+        }
+        let reply = Box::pin(way.reader().write_many(&write, step, 0, false)).await;
+        reply.map_err(|error| way.failed(error))?.map_err(|problem| call.refused(problem))
     }
 
     pub async fn delete_all(

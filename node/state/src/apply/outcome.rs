@@ -30,7 +30,9 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
     let ops = || command.units.iter().flat_map(|unit| &unit.ops);
     let merges =
         |op: &&wire::Op| matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
-    let patches = ops().filter(merges).count();
+    // The replies to a write by filter have no documents.
+    let showing = || command.units.iter().filter(|unit| unit.filter.is_none());
+    let patches = showing().flat_map(|unit| &unit.ops).filter(merges).count();
     let mut bytes = ops().count() * REPLY_BYTES;
     if command.units.iter().any(returns_documents) {
         bytes += limits::RETURNED_BYTES_MAX;
@@ -45,7 +47,7 @@ pub fn outcome_fits<V: View + ?Sized>(view: &V, command: &wire::Command) -> Resu
         return Ok(true);
     }
     let mut documents = HashMap::new();
-    for unit in &command.units {
+    for unit in showing() {
         let first = match &unit.idempotency {
             Some(key) => view.get(&keys::idempotency(&key.key, key.position))?,
             None => None,

@@ -114,12 +114,26 @@ fn validate_unit(unit: &wire::Unit, parsing: &Work) -> Result<(), String> {
         let note_bytes = idempotency.note.as_ref().map_or(0, |note| note.len());
         at_most("note of the idempotency key", note_bytes, limits::IDEMPOTENCY_NOTE_BYTES_MAX)?;
     }
+    if unit.filter.is_some() && !unit.ops.iter().all(suits_filter) {
+        return Err("a write by filter can only update or delete, and has no other conditions".to_owned());
+    }
     unit.ops.iter().enumerate().try_for_each(|(number, op)| {
-        validate_op(op, parsing).map_err(|reason| format!("operation {number}: {reason}"))
+        let previous = number.checked_sub(1).and_then(|number| unit.ops.get(number));
+        validate_op(op, previous, parsing).map_err(|reason| format!("operation {number}: {reason}"))
     })
 }
 
-fn validate_op(op: &wire::Op, parsing: &Work) -> Result<(), String> {
+fn suits_filter(op: &wire::Op) -> bool {
+    let has_condition = op.options.as_ref().is_some_and(|options| options.condition.is_some());
+    let changes = match &op.action {
+        Some(Action::Update(changes)) => changes.create.is_none(),
+        Some(Action::Delete(_)) => !op.is_stepwise(),
+        _ => false,
+    };
+    changes && !has_condition && !op.has_return()
+}
+
+fn validate_op(op: &wire::Op, previous: Option<&wire::Op>, parsing: &Work) -> Result<(), String> {
     not_empty("id", &op.id)?;
     at_most("id", op.id.len(), limits::ID_BYTES_MAX)?;
     if let Some(sort) = &op.sort {
@@ -153,6 +167,10 @@ fn validate_op(op: &wire::Op, parsing: &Work) -> Result<(), String> {
         Some(Action::Update(changes)) => {
             validate_ttl(changes.create_ttl_ms)?;
             changes.create.as_ref().map_or(Ok(()), |put| validate_put(op, put))?;
+            // A write by filter repeats its update.
+            if previous.is_some_and(|previous| previous.action == op.action) {
+                return Ok(());
+            }
             update::validate(changes).map_err(|problem| problem.detail.clone())
         }
         Some(Action::DeleteAll(_)) => {

@@ -10,6 +10,7 @@ use borough_proto::wire::{self, OpStatus};
 use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
+use super::filter::{self, Filter};
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
 use super::{add, merge, update};
@@ -24,8 +25,9 @@ use crate::{SLOT_MAX, View, keys};
 const COPIED_BYTES_MAX: usize = 4 << 10;
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Runs `ops` until one fails, and returns a reply for each. Unless all have succeeded, the caller rolls the unit back.
-    pub(crate) fn run(&mut self, ops: &[wire::Op]) -> Result<Vec<wire::OpReply>, StoreError> {
+    /// Runs the unit's operations until one fails, and returns a reply for each. Unless all have succeeded, the caller rolls the unit back.
+    pub(crate) fn run(&mut self, unit: &wire::Unit) -> Result<Vec<wire::OpReply>, StoreError> {
+        let (ops, filter) = (unit.ops.as_slice(), unit.filter.as_deref().map(Filter::new));
         assert!(
             self.overlay.in_unit || self.batch.is_trial,
             "entry {} runs operations outside a unit",
@@ -33,7 +35,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         );
         self.unit.free_work = FREE_PER_OPERATION * bytes_u64(ops.len());
         let mut replies = Vec::with_capacity(ops.len());
-        let (others, mut cause) = match self.run_all(ops, &mut replies) {
+        let (others, mut cause) = match self.run_all(ops, filter.as_ref(), &mut replies) {
             Ok(()) => return Ok(replies),
             Err(Stop::Refused(Refusal::Operation(cause))) => (OpStatus::Aborted, *cause),
             Err(Stop::Refused(Refusal::Blocked)) => (OpStatus::Blocked, status(OpStatus::Blocked)),
@@ -50,12 +52,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(replies)
     }
 
-    fn run_all(&mut self, ops: &[wire::Op], replies: &mut Vec<wire::OpReply>) -> Result<(), Stop> {
+    fn run_all(
+        &mut self,
+        ops: &[wire::Op],
+        filter: Option<&Filter<'_>>,
+        replies: &mut Vec<wire::OpReply>,
+    ) -> Result<(), Stop> {
         let mut touched_bytes = 0;
         for (op, slot) in ops.iter().zip(self.entry.slot..) {
+            if filter.is_some() && filter::is_full(&self.unit, touched_bytes) {
+                replies.resize(ops.len(), wire::OpReply { more: true, ..status(OpStatus::Skipped) });
+                break;
+            }
             self.unit.op = replies.len();
             // Slots are in the order of the changes, so a cascade moves those of the later operations.
-            let mut reply = self.run_one(slot + self.unit.cascaded.len(), op, &mut touched_bytes)?;
+            let mut reply = self.run_one(slot + self.unit.cascaded.len(), op, filter, &mut touched_bytes)?;
             if !reply.succeeded() {
                 return Err(reply.into());
             }
@@ -91,6 +102,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         &mut self,
         slot: usize,
         op: &wire::Op,
+        filter: Option<&Filter<'_>>,
         touched_bytes: &mut usize,
     ) -> Result<wire::OpReply, Stop> {
         let version = self.header.position(self.entry.index, slot);
@@ -105,9 +117,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let rewrites = matches!(action, Action::Merge(_) | Action::Add(_) | Action::Update(_));
         let lookup = if rewrites { Lookup::paid(body, &share.work) } else { Lookup::new(body, &share.work) };
         let names_state = |wanted: &wire::Precondition| wanted.if_absent || !wanted.if_match.is_empty();
-        let was_read = op.precondition.as_ref().is_some_and(names_state);
-        let read = if was_read { self.unit.before_cascades(&key) } else { None };
-        let stopped = unmet(op, action, live, read, &lookup, format);
+        let stopped = if let Some(filter) = filter {
+            (!filter.admits(op, live, &lookup, format)).then(|| status(OpStatus::Skipped))
+        } else {
+            let was_read = op.precondition.as_ref().is_some_and(names_state);
+            let read = if was_read { self.unit.before_cascades(&key) } else { None };
+            unmet(op, action, live, read, &lookup, format)
+        };
         self.entry.budget.settle(&share)?;
         if let Some(reply) = stopped {
             return Ok(reply);
@@ -196,6 +212,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let shared_key = is_large.then(|| key.clone());
         self.replace_checked(key, old.as_ref(), record.as_ref())?;
         *touched_bytes += self.overlay.changed_bytes - changed_before;
+        if filter.is_some() {
+            return Ok(success(done, None));
+        }
         let record = shared_key.map_or(Ok(record), |key| self.stored(&key))?;
         Ok(with_document(success(done, record.as_ref()), op, record.as_ref().or(live)))
     }

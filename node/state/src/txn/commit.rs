@@ -44,7 +44,7 @@ impl<'a, V: View + ?Sized> Rehearsal<'a, V> {
             return Ok(None);
         }
         apply.entry.budget.0 = *budget;
-        let succeeds = apply.run(&unit.ops)?.iter().all(wire::OpReply::succeeded);
+        let succeeds = apply.run(unit)?.iter().all(wire::OpReply::succeeded);
         *budget = apply.entry.budget.0;
         Ok(succeeds.then_some(apply.unit.changes))
     }
@@ -85,7 +85,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             .collect();
         let before = self.begin_unit();
         self.unit.transaction = (!commit.participants.is_empty()).then_some(txn.nonce);
-        let own = self.run(&unit.ops)?;
+        let own = self.run(unit)?;
         let refusal = find_refusal(commit.replies.len(), &positions, &own);
         let mut ops = commit.replies.clone();
         ops.iter_mut().filter(|reply| is_own(reply)).zip(own).for_each(|(place, reply)| *place = reply);
@@ -116,7 +116,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(blocked(unit));
         }
         let before = self.begin_unit();
-        let refusal = find_refusal(operation_count(unit), &rehearse.positions, &self.run(&unit.ops)?);
+        let refusal = find_refusal(operation_count(unit), &rehearse.positions, &self.run(unit)?);
         self.end_unit(before, refusal.is_none() && defect::has(Defect::ProposeHalf));
         Ok(refusal.map_or_else(|| blocked(unit), |ops| wire::UnitReply { ops, ..Default::default() }))
     }

@@ -115,7 +115,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(blocked(unit));
         }
         let before = self.begin_unit();
-        let ops = self.run(&unit.ops)?;
+        let ops = self.run(unit)?;
         if ops.first().is_some_and(|op| op.status() == wire::OpStatus::Blocked) {
             self.end_unit(before, false);
             return Ok(blocked(unit));

@@ -14,6 +14,7 @@ mod guard;
 mod joins;
 mod key_doubt;
 mod keys;
+mod many;
 mod masked;
 mod omission;
 mod planner;

@@ -173,7 +173,7 @@ fn validate_at(field: &str, path: &str, value: &str) -> Result<(), Problem> {
 }
 
 /// Whether a merge patch names the path of `steps`, or replaces or removes one of its parents.
-fn touches(patch: &Lookup<'_, '_>, path: &str, steps: &[Step<'_>]) -> bool {
+pub(crate) fn touches(patch: &Lookup<'_, '_>, path: &str, steps: &[Step<'_>]) -> bool {
     let Some(Reached { json, taken, .. }) = patch.reach(path, steps) else { return true };
     // A patch replaces an array whole.
     let only_members = steps.iter().take(taken + 1).all(|step| matches!(step, Step::Member(_)));

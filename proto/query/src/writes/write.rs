@@ -10,6 +10,7 @@ pub mod batch;
 pub mod create;
 pub mod delete_all;
 pub mod in_steps;
+pub mod many;
 mod refusal;
 pub mod status;
 #[cfg(test)]

@@ -31,6 +31,8 @@ pub enum Feature {
     SharedReferrers,
     /// A large prepare stores each of its documents under a key of its own.
     SeparateIntents,
+    /// A unit can have a filter, which apply tests on the documents that have changed since they were found.
+    WritesByFilter,
 
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
@@ -277,6 +279,7 @@ impl Feature {
             | Self::RestoredEvents
             | Self::SharedReferrers
             | Self::SeparateIntents
+            | Self::WritesByFilter
             | Self::RuleChanges
             | Self::CatalogBatches
             | Self::CollectionNullRows => V8,

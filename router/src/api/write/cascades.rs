@@ -29,9 +29,11 @@ pub(super) fn authorize(
     }
     for (position, op) in unit.ops.iter().enumerate().filter(|(_, op)| deletes(op)) {
         let checked = unit.checked_cascades.get_or_insert_default();
+        // A deletion by filter in a whole collection has no id.
+        let id = (!op.id.is_empty()).then_some(op.id.as_str());
         for info in cascades_of(op.collection, |id| map.references_to(id)) {
             let Some(source) = map.collection_by_id(CollectionId(info.collection)) else { continue };
-            call.may_access(Right::Write, &source.name, &op.id).map_err(|refusal| {
+            call.may_access_all(Right::Write, &source.name, id).map_err(|refusal| {
                 let why = format!("this deletion can write there, through {}", info.label(map.wire()));
                 let instead =
                     "this deletion needs the right \"write\" on every collection that its cascades can reach";
