@@ -39,7 +39,7 @@ conda_environment() {
   PATH=$prefix/bin:$PATH
 }
 
-# Needs Node.js 20.19 or later, which is newer than Debian 12's.
+# Needs Node.js 26 or later, which is newer than Debian 12's.
 need_console_tools() {
   need_conda npm:nodejs
   npm --prefix router/console ci --no-audit --no-fund --loglevel=error

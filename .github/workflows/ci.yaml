@@ -28,12 +28,12 @@ jobs:
       matrix:
         part: ${{ fromJSON(needs.list.outputs.parts) }}
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
-        with: {node-version: 22}
+        with: {node-version: 26}
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component rustfmt,clippy
       - uses: Swatinem/rust-cache@v2
         with:

@@ -25,10 +25,10 @@ jobs:
     timeout-minutes: 240
     # The scripts install Debian packages, and the package tests create namespaces and mounts.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --privileged
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       PART: ${{ matrix.part }}
     strategy:
       fail-fast: false
@@ -39,7 +39,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}
       - uses: actions/setup-node@v5
-        with: {node-version: 22}
+        with: {node-version: 26}
       - uses: mamba-org/setup-micromamba@v2
       - run: chown -R root .
       - run: .ci/full "$PART"

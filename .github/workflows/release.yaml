@@ -21,9 +21,9 @@ jobs:
           - {runner: ubuntu-24.04-arm, page-bits: 16}
     runs-on: ${{ matrix.runner }}
     # Debian 11, so that the binary runs with glibc 2.31 and later.
-    container: rust:1.95.0-bullseye
+    container: rust:1.100.1-bullseye
     env:
-      RUSTUP_TOOLCHAIN: 1.95.0
+      RUSTUP_TOOLCHAIN: 1.100.1
       GIT_COMMIT: ${{ github.sha }}
       JEMALLOC_SYS_WITH_LG_PAGE: ${{ matrix.page-bits }}
     steps:
@@ -44,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-node@v5
-        with: {node-version: 22}
+        with: {node-version: 26}
       - run: deploy/package/build-clients dist typescript python
       - uses: actions/upload-artifact@v5
         with: {name: clients, path: dist}

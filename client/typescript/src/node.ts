@@ -103,7 +103,7 @@ function environmentTrust(options: AgentOptions): AgentOptions {
     // In some versions of Node.js, a context loses these once it gets a CA of its own.
     if (extra && existsSync(extra)) added.push(readFileSync(extra, "utf8"));
     if (!isNode()) return { ca: [...tls.rootCertificates, ...added] };
-    // `ca` would replace the roots, and Node.js 20 cannot list those of the system.
+    // `ca` would replace the roots.
     const secureContext = tls.createSecureContext(options);
     for (const pem of added) (secureContext.context as { addCACert(pem: string): void }).addCACert(pem);
     return { secureContext };
@@ -113,7 +113,7 @@ function environmentTrust(options: AgentOptions): AgentOptions {
   }
 }
 
-/** Deno, Bun and others imitate Node's modules, and may lack the sockets' `onread`. Node.js 20 has no `navigator`. */
+/** Deno, Bun and others imitate Node's modules, and may lack the sockets' `onread`. */
 function isNode(): boolean {
   const { navigator } = globalThis as { navigator?: { userAgent?: string } };
   return navigator?.userAgent?.startsWith("Node.js") ?? true;

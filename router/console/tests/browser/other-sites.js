@@ -11,7 +11,10 @@ const ERASE = "/v1/partitions/1:deleteAll";
 /** @param {string} url @param {string} name */
 const named = (url, name) => url.replace("127.0.0.1", name);
 
-/** The status of a request that the page at `from` sends. @param {string} from @param {string} url @param {RequestInit} init */
+/**
+ * The status of a request that the page at `from` sends.
+ * @param {string} from @param {string} url @param {Omit<RequestInit, "body"> & { body?: string }} init
+ */
 async function send(from, url, init = {}) {
   const page = await browser.newPage();
   await page.goto(from);
