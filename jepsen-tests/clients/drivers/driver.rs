@@ -3,13 +3,14 @@
 //! This client leaves two things to the application, so they are here: the compare-and-set loop, and splitting batches.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
 use std::time::Duration;
 
+use borough_client::http_api::Aggregation;
 use borough_client::{
-    Client, Collection, Doc, DocumentKey, Edit, Error, ItemKey, Result, Search, Session, Sorted, Target,
-    Transact, Transaction,
+    Client, Collection, Doc, DocumentKey, Edit, Error, Expand, ItemKey, Result, Search, Session, Sorted,
+    Target, Transact, Transaction,
 };
 use futures::stream::FuturesUnordered;
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -63,6 +64,8 @@ struct Call {
     or_create: Option<Value>,
     ids: Vec<String>,
     writes: Vec<Call>,
+    /// What `hold` keeps for `replay`.
+    calls: Vec<Call>,
     /// Further documents that a transaction reads.
     reads: Vec<Call>,
     #[serde(rename = "where")]
@@ -70,6 +73,14 @@ struct Call {
     order_by: Option<String>,
     descending: bool,
     page_size: Option<u32>,
+    limit: Option<u32>,
+    skip: Option<u32>,
+    scan: bool,
+    fields: Option<Vec<String>>,
+    /// The fields to load, by reference. Each result is then a pair of the document and its targets.
+    expand: BTreeMap<String, Vec<String>>,
+    group_by: Vec<String>,
+    select: BTreeMap<String, Aggregation>,
     from: Option<String>,
     token: Option<String>,
     count: usize,
@@ -144,6 +155,30 @@ macro_rules! with {
         };)+
         builder
     }};
+}
+
+/// The calls that wait under one id, or the results that have replaced them.
+#[derive(Default)]
+struct Held {
+    calls: Vec<Call>,
+    results: Vec<Value>,
+}
+
+async fn answer(handle: &Handle, call: Call, held: &RefCell<HashMap<String, Held>>) -> Result<Value> {
+    let id = call.id().to_owned();
+    if call.op == "hold" {
+        let earlier = held.borrow_mut().insert(id, Held { calls: call.calls, results: Vec::new() });
+        return Ok(earlier.unwrap_or_default().results.into());
+    }
+    if call.op != "replay" {
+        return Box::pin(run(handle, &call)).await;
+    }
+    let mut series = held.borrow_mut().remove(&id).unwrap_or_default();
+    for call in &series.calls {
+        series.results.push(Box::pin(run(handle, call)).await?);
+    }
+    held.borrow_mut().insert(id, series);
+    Ok(Value::Null)
 }
 
 async fn run(handle: &Handle, call: &Call) -> Result<Value> {
@@ -231,9 +266,8 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
             let list = if call.descending { list.reverse() } else { list };
             with!(list, page_size: call.page_size).try_collect::<Vec<_>>().await?.into()
         }
-        "query" => {
-            search(&documents, call).stream().map_ok(Doc::into_value).try_collect::<Vec<_>>().await?.into()
-        }
+        "query" => query(&documents, call).await?,
+        "aggregate" => aggregate(&documents, call).await?,
         "count" => {
             let conditions = call.conditions.iter();
             let query = conditions
@@ -348,6 +382,8 @@ fn search(documents: &Collection<Value>, call: &Call) -> Search<Value> {
             "=" => search.equals(field, value.clone()),
             "!=" => search.differs(field, value.clone()),
             ">=" => search.range::<Value>(field, (Bound::Included(value.clone()), Bound::Unbounded)),
+            "<" => search.range::<Value>(field, (Bound::Unbounded, Bound::Excluded(value.clone()))),
+            "words" => search.matches(field.split(','), value.as_str().unwrap_or_default()),
             "in" => search.one_of(field, value.as_array().into_iter().flatten().cloned()),
             "contains" => search.contains(field, value.clone()),
             other => panic!("unknown operator {other}"),
@@ -358,7 +394,32 @@ fn search(documents: &Collection<Value>, call: &Call) -> Search<Value> {
         Some(field) => search.order_by(field),
         None => search,
     };
+    let search = if call.scan { search.scan() } else { search };
     with!(search, page_size: call.page_size)
+}
+
+async fn query(documents: &Collection<Value>, call: &Call) -> Result<Value> {
+    let mut search: Search<Value> = with!(
+        search(documents, call), page_size: call.page_size.or(call.limit), skip: call.skip, fields: call.fields.clone()
+    );
+    for (reference, fields) in &call.expand {
+        search = search.expand(reference, Expand::only(fields.clone()));
+    }
+    let shown = |document: Doc<Value>| {
+        let targets = document.expanded_json().and_then(|text| serde_json::from_str::<Value>(text).ok());
+        match targets {
+            Some(targets) => Value::Array(vec![document.value, targets]),
+            None => document.value,
+        }
+    };
+    let limit = call.limit.map_or(usize::MAX, |limit| limit as usize);
+    Ok(search.stream().take(limit).map_ok(shown).try_collect::<Vec<_>>().await?.into())
+}
+
+async fn aggregate(documents: &Collection<Value>, call: &Call) -> Result<Value> {
+    let group_by: Vec<_> = call.group_by.iter().map(String::as_str).collect();
+    let select: Vec<_> = call.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
+    Ok(json!(search(documents, call).aggregate(&group_by, &select).await?))
 }
 
 async fn watch(documents: &Collection<Value>, call: &Call) -> Result<Value> {
@@ -421,6 +482,7 @@ fn reply(result: Result<Value>) -> Value {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut handles = HashMap::new();
+    let held = &RefCell::new(HashMap::new());
     let mut running = FuturesUnordered::new();
     loop {
         tokio::select! {
@@ -430,7 +492,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
                 let handle = handles.get(&client).cloned().map_or_else(|| Handle::new(&client), Ok)?;
                 handles.insert(client, handle.clone());
                 running.push(Box::pin(async move {
-                    println!("{}", json!({ "number": number, "result": reply(Box::pin(run(&handle, &call)).await) }));
+                    println!("{}", json!({ "number": number, "result": reply(Box::pin(answer(&handle, call, held)).await) }));
                 }));
             }
             Some(()) = running.next() => {}

@@ -29,11 +29,14 @@ TESTS = {
     "=": operator.eq,
     "!=": operator.ne,
     ">=": operator.ge,
+    "<": operator.lt,
     "in": borough.Field.is_in,
     "contains": borough.Field.contains,
 }
 IS_ASYNC = "--asyncio" in sys.argv
 output = threading.Lock()
+# By id: the calls that wait for `replay`, or the results that have replaced them.
+held: dict[str, list[Any]] = {}
 
 
 async def done(result: T | Awaitable[T]) -> T:
@@ -78,8 +81,17 @@ def operations(client: Client, call: Call) -> list[borough.Op]:
 
 
 def where(call: Call) -> Any:
-    conditions = [cast(Any, TESTS[name])(borough.Field(field), value) for field, name, value in call.get("where", [])]
+    def condition(field: str, name: str, value: Any) -> Any:
+        if name == "words":
+            return borough.matches(field.split(","), value)
+        return cast(Any, TESTS[name])(borough.Field(field), value)
+
+    conditions = [condition(*test) for test in call.get("where", [])]
     return functools.reduce(operator.and_, conditions) if conditions else None
+
+
+def given(call: Call, *names: str) -> dict[str, Any]:
+    return {name: call[name] for name in names if name in call}
 
 
 async def run(client: Client, call: Call) -> Any:
@@ -88,6 +100,12 @@ async def run(client: Client, call: Call) -> Any:
     timeout = call["deadline_ms"] / 1000 if "deadline_ms" in call else None
     keyed: dict[str, Any] = {"timeout": timeout, "idempotency_key": call.get("key")}
     match call["op"]:
+        case "hold":
+            earlier, held[key] = held.get(key, []), call["calls"]
+            return earlier
+        case "replay":
+            held[key] = [await run(client, one) for one in held[key]]
+            return None
         case "get":
             return found(await done(documents.get(key, max_stale=call.get("max_stale_seconds"), timeout=timeout)))
         case "put":
@@ -128,8 +146,13 @@ async def run(client: Client, call: Call) -> Any:
             return [item.data for item in await done(listing.all())]
         case "query":
             order = borough.Field(call["order_by"]).desc() if call.get("descending") else call.get("order_by")
-            query = documents.query(where(call), order_by=order, page_size=call.get("page_size"))
-            return [item.data for item in await done(query.all())]
+            options = given(call, "page_size", "limit", "skip", "scan", "expand")
+            query = documents.query(where(call), order_by=order, **options)
+            items = await done((query.select(*call["fields"]) if "fields" in call else query).all())
+            return [[item.data, item.expanded] if "expand" in call else item.data for item in items]
+        case "aggregate":
+            groups = await done(documents.aggregate(where(call), **given(call, "group_by", "select", "scan")))
+            return [{"group": one.group, "values": one.values} for one in groups]
         case "count":
             return await done(documents.count(where(call)))
         case "session_token":

@@ -35,11 +35,19 @@ interface Call {
   or_create?: Data;
   ids: string[];
   writes: Call[];
+  calls: Call[];
   reads?: Call[];
   where?: [field: string, operator: string, value: Scalar][];
   order_by?: string;
   descending?: boolean;
   page_size?: number;
+  limit?: number;
+  skip?: number;
+  scan?: boolean;
+  fields?: string[];
+  expand?: Record<string, string[]>;
+  group_by?: string[];
+  select?: Record<string, borough.Aggregation<Data>>;
   from?: "oldest" | "documents";
   token?: string;
   count: number;
@@ -51,6 +59,8 @@ interface Call {
 }
 
 const clients = new Map<string, borough.Borough>();
+/** By id: the calls that wait for `replay`, or the results that have replaced them. */
+const held = new Map<string, unknown[]>();
 
 function connect(settings: Settings): borough.Borough {
   const name = JSON.stringify(settings);
@@ -105,10 +115,13 @@ function filter({ where = [] }: Call): Filter<Data> {
     "=": (value) => value,
     "!=": borough.ne,
     ">=": borough.gte,
+    "<": borough.lt,
     in: (values) => borough.oneOf(values as unknown as Scalar[]),
     contains: borough.has,
   };
-  const terms = where.map(([field, operator, value]) => ({ [field]: tests[operator]?.(value) }));
+  const terms = where.map(([field, operator, value]) =>
+    operator === "words" ? borough.matches(field.split(","), String(value)) : { [field]: tests[operator]?.(value) },
+  );
   return borough.and<Data>(...(terms as Filter<Data>[]));
 }
 
@@ -120,6 +133,17 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
   const options = { ...keyed, ...guards(call) };
   const documents = client.collection(call.collection ?? "unused");
   switch (call.op) {
+    case "hold": {
+      const earlier = held.get(id) ?? [];
+      held.set(id, call.calls);
+      return earlier;
+    }
+    case "replay": {
+      const results = [];
+      for (const one of held.get(id) as Call[]) results.push(await run(client, one));
+      held.set(id, results);
+      return null;
+    }
     case "get":
       return found(await documents.get(key, { timeoutMs, maxStaleMs }));
     case "put":
@@ -167,8 +191,13 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
     case "query": {
       const direction = call.descending ? "desc" : "asc";
       const orderBy = call.order_by === undefined ? {} : ({ [call.order_by]: direction } as const);
-      const matches = await documents.query({ where: filter(call), orderBy, pageSize }).toArray();
-      return matches.map(({ data }) => data);
+      const { limit, skip, scan = false, fields, expand } = call;
+      const query = documents.query({ where: filter(call), orderBy, pageSize, limit, skip, scan, fields, expand });
+      return (await query.toArray()).map(({ data, expanded }) => (expand ? [data, expanded] : data));
+    }
+    case "aggregate": {
+      const { group_by: groupBy = [], select = {}, scan = false } = call;
+      return documents.aggregate({ where: filter(call), groupBy, select, scan });
     }
     case "count":
       return documents.count(filter(call));
