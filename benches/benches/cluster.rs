@@ -9,8 +9,6 @@ mod counters;
 mod import;
 #[path = "cluster/jobs.rs"]
 mod jobs;
-#[path = "cluster/queries.rs"]
-mod queries;
 #[path = "cluster/recover.rs"]
 mod recover;
 #[path = "cluster/regions.rs"]
@@ -85,8 +83,6 @@ enum Command {
     Regions(regions::Args),
     /// Counter updates to large documents, as a transaction and as a batch right after it.
     Counters(counters::Args),
-    /// An `IN` of 50 values relative to a query of one, and `:update` relative to PUT.
-    Queries(queries::Args),
 }
 
 #[derive(Debug, Args)]
@@ -166,7 +162,6 @@ fn run(cli: &Cli) -> Result<()> {
             Command::Jobs(args) => Box::pin(jobs::run(&cluster, args)).await?,
             Command::Regions(args) => Box::pin(regions::run(&cluster, args)).await?,
             Command::Counters(args) => counters::run(&cluster, args).await?,
-            Command::Queries(args) => Box::pin(queries::run(&cluster, args)).await?,
         }
         cluster.stop().await;
         Ok(())

@@ -77,36 +77,28 @@ def listens(port: int) -> bool:
         return True
 
 
-def free_ports(count: int) -> list[int]:
-    """Ports of the loopback that nobody listens on. Another process could take one before it is used."""
-    sockets = [socket.socket() for _ in range(count)]
-    for one in sockets:
-        one.bind(("127.0.0.1", 0))
-    ports = [one.getsockname()[1] for one in sockets]
-    for one in sockets:
-        one.close()
-    return ports
-
-
-def stat(pid: int) -> tuple[int, int, int] | None:
-    """Parent, start, and processor time in ticks: own and that of children waited for. None when it is gone."""
+def stat(pid: int) -> tuple[int, int, float] | None:
+    """Parent, start, and processor time in seconds: own and that of children waited for. None when it is gone."""
     try:
         with open(f"/proc/{pid}/stat", encoding="utf-8", errors="replace") as file:
             text = file.read()
+        # The clock that `clock_getcpuclockid` names. The ticks in /proc are too coarse for short work.
+        own = time.clock_gettime(~pid << 3 | 2)
     except OSError:
         return None
-    # The name in parentheses may hold anything. After it come ppid (2nd), the times (12th to 15th) and start (20th).
+    # The name in parentheses may hold anything. After it come ppid (2nd), the children's times (14th and 15th) and
+    # start (20th).
     fields = text.rsplit(")", 1)[1].split()
-    return int(fields[1]), int(fields[19]), sum(int(field) for field in fields[11:15])
+    return int(fields[1]), int(fields[19]), own + (int(fields[13]) + int(fields[14])) / TICK
 
 
 def cpu_seconds(pid: int) -> float:
     found = stat(pid)
-    return found[2] / TICK if found else 0
+    return found[2] if found else 0
 
 
-def tree(roots: Iterable[int]) -> dict[tuple[int, int], int]:
-    """The processes `roots` and all below them: (pid, start) to ticks. Both together never name another process."""
+def tree(roots: Iterable[int]) -> dict[tuple[int, int], float]:
+    """The processes `roots` and all below them: (pid, start) to seconds. Both together name no other process."""
     seen = {}
     for name in os.listdir("/proc"):
         if name.isdigit():
@@ -197,7 +189,7 @@ class Servers:
             members = again
         members = again
         self.known |= set(members)
-        return sum(members.values()) / TICK
+        return sum(members.values())
 
     def rest(self, seconds_max: float) -> float:
         """Waits until the servers are idle, or for about `seconds_max`. Returns how long they were busy."""

@@ -1,8 +1,7 @@
-"""Limits the CPU time of a running process with a cgroup, and reads how much it has used."""
+"""Limits the CPU time of a running process with a cgroup."""
 
 import contextlib
 import tempfile
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,11 +10,6 @@ ROOT = Path("/sys/fs/cgroup")
 PERIOD_US = 25_000
 # The kernel's minimum is a millisecond in each period.
 CORES_MIN = 1000 / PERIOD_US
-
-
-def cpu_seconds(pid: int) -> float:
-    """Reads the clock that `clock_getcpuclockid` names. The ticks in /proc are too coarse for a small quota."""
-    return time.clock_gettime(~pid << 3 | 2)
 
 
 def own_group() -> tuple[Path, bool]:

@@ -29,7 +29,7 @@ sys.dont_write_bytecode = True
 
 import quota
 import rounds
-from processes import Servers
+from processes import Servers, cpu_seconds
 from rounds import number
 from stores import wrk
 from stores.borough import Borough
@@ -106,9 +106,9 @@ class Cluster(Borough):
             for pid in pids if self.options.quota else []:
                 stack.enter_context(quota.limited(pid, self.options.quota))
             self.warm_up(servers, data, load)
-            before, start = [quota.cpu_seconds(pid) for pid in pids], time.perf_counter()
+            before, start = [cpu_seconds(pid) for pid in pids], time.perf_counter()
             sample = self.run(servers, data, load).sample()
-            used = [quota.cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True)]
+            used = [cpu_seconds(pid) - earlier for pid, earlier in zip(pids, before, strict=True)]
             elapsed = time.perf_counter() - start
         return sample | {
             "nodesCpuUs": sum(used) * 1e6 / sample["requests"],

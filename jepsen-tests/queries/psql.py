@@ -3,7 +3,7 @@
 import contextlib
 import subprocess
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import TypeAlias
 
 from postgres import Server, programs
@@ -13,11 +13,11 @@ Sql: TypeAlias = Callable[[str], str]
 
 
 @contextlib.contextmanager
-def postgres(settings: Sequence[str] = ("fsync = off", "jit = off")) -> Iterator[Sql]:
+def postgres() -> Iterator[Sql]:
     command = [str(programs() / "psql"), "-XAtq", "-v", "ON_ERROR_STOP=1"]
     turn = threading.Lock()
     with (
-        Server(*settings) as server,
+        Server("fsync = off", "jit = off") as server,
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, **server.options) as psql,
     ):
 

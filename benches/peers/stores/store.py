@@ -13,8 +13,6 @@ from processes import Servers
 
 POSTS_PER_AUTHOR = 100
 PAGE = 20
-# So few users stay in every store's cache.
-CACHED_USERS = 1000
 BALANCE = 1_000_000
 DOCUMENT_BYTES = 300
 POST_BYTES = 250

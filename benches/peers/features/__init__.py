@@ -1,0 +1,1 @@
+"""The data, cases and systems of `wide.py`."""
