@@ -9,7 +9,8 @@ use borough_proto::limits::{DOCUMENT_BYTES_MAX, INDEXED_WORDS_MAX};
 use borough_proto::rest::http_api::{IndexDefinition, IndexField, QueryRequest};
 use borough_proto::wire::index_task::Task;
 use borough_proto::wire::{self, IndexState, OpStatus};
-use borough_query::planner::search::Search;
+use borough_query::planner::search::{Best, Search, Selection};
+use bytes::Bytes;
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -23,8 +24,9 @@ fn index() -> wire::IndexInfo {
     wire::IndexInfo { tokenizer, id: 2, collection: 1, state: IndexState::Ready.into(), ..definition.into() }
 }
 
-fn build(shard: &mut Shard) {
-    for task in [Task::Define(index()), Task::Backfill(wire::Backfill { index: 2, ..Default::default() })] {
+fn build(shard: &mut Shard, lists_fields: bool) {
+    let index = wire::IndexInfo { lists_fields, ..index() };
+    for task in [Task::Define(index), Task::Backfill(wire::Backfill { index: 2, ..Default::default() })] {
         let index_task = Some(Box::new(wire::IndexTask { task: Some(task) }));
         shard.apply(wire::Command { index_task, ..Default::default() });
     }
@@ -32,7 +34,7 @@ fn build(shard: &mut Shard) {
 
 fn built() -> Shard {
     let mut shard = Shard::default();
-    build(&mut shard);
+    build(&mut shard, true);
     shard
 }
 
@@ -41,8 +43,11 @@ struct Found {
     rows_read: u64,
 }
 
-/// Reads in small pages and short chunks.
-fn search(shard: &Shard, fields: &str, text: &str, scan: bool) -> Found {
+fn matching(fields: &str, text: &str) -> String {
+    format!("WORDS({fields}) MATCH {}", json!(text))
+}
+
+fn plan(filter: &str, order_by: &str, scan: bool) -> Selection {
     let map = ClusterMap::try_from(wire::ClusterMap {
         format: format::V7,
         indexes: vec![index()],
@@ -50,19 +55,72 @@ fn search(shard: &Shard, fields: &str, text: &str, scan: bool) -> Found {
     })
     .unwrap();
     let mut request = QueryRequest::default();
-    (request.filter, request.scan) = (Some(format!("WORDS({fields}) MATCH {}", json!(text))), Some(scan));
+    (request.filter, request.scan) = (Some(filter.to_owned()), Some(scan));
+    request.order_by = Some(order_by.to_owned());
     let collection = wire::CollectionInfo { id: 1, ..Default::default() };
     let plan = Search::new(request).unwrap().plan(&map, &collection, None).unwrap();
     assert_eq!(plan.scans(), scan);
+    plan
+}
+
+/// Reads in short chunks.
+fn reply(shard: &Shard, scan: wire::IndexScan, select: wire::Select) -> wire::IndexScanReply {
+    let mut merge = Merge::new(Arc::new(Selector::new(scan, select).unwrap()), [0]);
+    while !merge.advance(&[&shard.view], |steps| steps < 4).unwrap() {}
+    merge.reply
+}
+
+#[derive(Default)]
+struct Page {
+    ranks: Vec<Bytes>,
+    count: u64,
+    bytes_read: u64,
+}
+
+/// The first three matches after a rank, in the stages that a router would ask for.
+fn sorted_page(shard: &Shard, plan: &Selection, after: Option<&Bytes>, counts: bool) -> Page {
+    let mut sort = wire::Sort { after: after.cloned(), limit: 3, counts, ..plan.sort.clone().unwrap() };
+    let (mut best, mut page) = (Best::new(sort.limit, 1 << 20), Page::default());
+    for stage in plan.stages(&sort) {
+        if !stage.may_precede(best.cut.as_deref()) {
+            break;
+        }
+        (sort.score_max, sort.before) = (stage.score_max, best.cut.clone());
+        let scan = wire::IndexScan { limit_bytes: 1 << 20, ..stage.selection.scan.clone() };
+        let mut select = stage.selection.select.clone();
+        (select.sort, select.rows_max, select.bytes_max) = (Some(sort.clone()), u32::MAX, u32::MAX);
+        let reply = reply(shard, scan, select);
+        page.count += reply.count;
+        page.bytes_read += reply.bytes_read;
+        best.merge(reply);
+    }
+    Page { ranks: best.rows.into_keys().collect(), ..page }
+}
+
+/// The ranks of all matches, and their total.
+fn ranks(shard: &Shard, plan: &Selection) -> (Vec<Bytes>, u64) {
+    let (mut all, counted) = (Vec::new(), sorted_page(shard, plan, None, true));
+    loop {
+        let page = sorted_page(shard, plan, all.last(), false);
+        if page.ranks.is_empty() {
+            assert!(all.starts_with(&counted.ranks));
+            return (all, counted.count);
+        }
+        all.extend(page.ranks);
+    }
+}
+
+/// Reads in small pages.
+fn search(shard: &Shard, fields: &str, text: &str, scan: bool) -> Found {
+    let plan = plan(&matching(fields, text), "", scan);
     let (mut found, mut after) = (Found { ids: Vec::new(), rows_read: 0 }, None);
     loop {
         let page = wire::IndexScan { limit: 3, limit_bytes: 1 << 20, ..plan.scan.clone() };
         let select = wire::Select { after, rows_max: 5, bytes_max: u32::MAX, ..plan.select.clone() };
-        let mut merge = Merge::new(Arc::new(Selector::new(page, select).unwrap()), [0]);
-        while !merge.advance(&[&shard.view], |steps| steps < 4).unwrap() {}
-        found.rows_read += merge.reply.rows_read;
-        found.ids.extend(merge.reply.items.iter().map(|item| item.document.as_ref().unwrap().id.clone()));
-        after = merge.reply.resume.clone();
+        let reply = reply(shard, page, select);
+        found.rows_read += reply.rows_read;
+        found.ids.extend(reply.items.iter().map(|item| item.document.as_ref().unwrap().id.clone()));
+        after = reply.resume.clone();
         if after.is_none() {
             found.ids.sort_unstable();
             return found;
@@ -79,6 +137,16 @@ fn text(words_max: usize) -> impl Strategy<Value = String> {
     prop::collection::vec(word, 0..=words_max).prop_map(|words| words.join(" "))
 }
 
+const CONDITIONS: [&str; 6] = [
+    "",
+    "",
+    "AND n > 3",
+    r#"AND WORDS(a) MATCH "b""#,
+    r#"AND NOT WORDS(b) MATCH "a""#,
+    r#"AND (n > 3 OR WORDS(a) MATCH "b")"#,
+];
+const ORDERS: [&str; 5] = ["MATCH desc", "MATCH desc", "MATCH", "MATCH desc, n", "n desc"];
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
@@ -86,14 +154,17 @@ proptest! {
     fn the_index_finds_what_a_scan_finds(
         writes in prop::collection::vec((0..30_u8, text(12), text(4), 0..8_u8), 20..60),
         built_at in 0..20_usize,
+        lists_fields in prop::bool::weighted(0.8),
         texts in prop::collection::vec(text(3), 12),
+        more in prop::sample::select(&CONDITIONS[..]),
+        order_by in prop::sample::select(&ORDERS[..]),
     ) {
         let mut shard = Shard::default();
         for (number, (id, a, b, kind)) in writes.into_iter().enumerate() {
             if number == built_at {
-                build(&mut shard);
+                build(&mut shard, lists_fields);
             }
-            let (id, body) = (id.to_string(), json!({"a": a, "b": [b, 1]}).to_string());
+            let (id, body) = (id.to_string(), json!({"a": a, "b": [b, 1], "n": kind}).to_string());
             shard.op(0, if kind == 0 { delete(&id) } else { put(&id, &body) });
         }
         let mut audit = Audit::new(Arc::new(Indexes::load(&shard.view).unwrap()));
@@ -104,6 +175,9 @@ proptest! {
                 let [indexed, scanned] = [false, true].map(|scan| search(&shard, fields, text, scan).ids);
                 prop_assert_eq!(indexed, scanned, "{} in {}", text, fields);
             }
+            let filter = format!("{} {more}", matching(if text.len() % 3 == 0 { "b" } else { "b, a" }, text));
+            let [indexed, scanned] = [false, true].map(|scan| ranks(&shard, &plan(&filter, order_by, scan)));
+            prop_assert_eq!(indexed, scanned, "{} by {}", filter, order_by);
         }
     }
 }
@@ -118,6 +192,25 @@ fn a_search_reads_the_rows_of_its_rarest_word() {
     for text in ["o", "ox everywhere", "everywhere ox", "everywhere o"] {
         let Found { ids, rows_read } = search(&shard, "a", text, false);
         assert!(ids.len() == 10 && rows_read < 20, "{text}: {ids:?} from {rows_read} rows");
+    }
+}
+
+#[test]
+fn a_ranked_search_reads_few_of_its_matches() {
+    let mut shard = built();
+    for number in 0..600_u32 {
+        let word = |word: &'static str, every: u32| if number.is_multiple_of(every) { word } else { "" };
+        let body = json!({"a": word("red", 7), "b": format!("{} {}", word("red", 2), word("cart", 3))});
+        shard.op(0, put(&number.to_string(), &format!("{:100}", body.to_string())));
+    }
+    for (text, matches) in [("red cart", 114), ("red car", 114), ("cart", 200)] {
+        let plan = plan(&matching("a, b", text), "MATCH desc", false);
+        let first = sorted_page(&shard, &plan, None, true);
+        let later = sorted_page(&shard, &plan, ranks(&shard, &plan).0.get(80), false);
+        assert_eq!((first.count, later.ranks.len()), (matches, 3), "{text}");
+        for page in [first, later] {
+            assert!(page.bytes_read < 2000, "{text}: {}", page.bytes_read);
+        }
     }
 }
 
