@@ -36,6 +36,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".borough.v1.OpReply.hint")
         .boxed(".borough.v1.OpReply.culprit")
         .boxed(".borough.v1.IndexScan.select")
+        .boxed(".borough.v1.IndexScan.moment")
         .boxed(".borough.v1.Select.gap")
         .boxed(".borough.v1.Select.words")
         .boxed(".borough.v1.Select.shortcut")

@@ -194,10 +194,60 @@ def select(query: Query) -> str:
             'ranks', ARRAY(SELECT rank FROM matches ORDER BY rank OFFSET {query.skip}))"""
 
 
-def measure(selected: Measure) -> str:
-    """Selects the right results for the group `members`. There are several if values tie, and none for null."""
-    rows = "unnest(members) document"
-    if selected.field is None:
+def elements(value: str, path: list[Step]) -> str:
+    """An SQL array of what `path` leads to in the `jsonb` value, other than null."""
+    return f"ARRAY(SELECT found FROM jsonb_path_query({value}, {jsonpath(path)}) found WHERE found <> 'null')"
+
+
+def is_array(field: Field | None) -> bool:
+    return field is not None and ... in steps(field.path)
+
+
+def grouped_matches(query: Query) -> str:
+    """Selects each match once for each of its groups, as a `document` with further members.
+
+    `element` is its value at the grouped path with `[]`. `v0`, `v1` and so on list what measures with `[]` add there.
+    """
+    grouped = next((steps(field.path) for field in query.group if is_array(field)), [])
+    arrays = {f"v{n}": steps(m.field.path) for n, m in enumerate(query.select) if m.field and is_array(m.field)}
+    if not grouped and not arrays:
+        return matches(query)
+
+    def groups_of(scope: str, depth: int) -> str:
+        found = elements(scope, grouped[depth:]) if grouped else "'{}'::jsonb[]"
+        return f"coalesce(nullif({found}, '{{}}'), ARRAY['null'::jsonb])"
+
+    groups, values = [f"SELECT unnest({groups_of('stored', 0)})"], ""
+    for name, path in arrays.items():
+        # A value belongs to the groups within the innermost element that both paths go through, or else to all.
+        depths = [n for n, step in enumerate(path, 1) if step is ... and grouped[:n] == path[:n]]
+        depth = max(depths, default=0)
+        scopes = f"unnest({elements('stored', path[:depth])}) scope"
+        groups.append(f"SELECT unnest({groups_of('scope', depth)}) FROM {scopes}")
+        own = f"SELECT unnest({elements('scope', path[depth:])}) FROM {scopes}"
+        own += f" WHERE e = ANY({groups_of('scope', depth)})" * (depth > 0)
+        values += f", '{name}', to_jsonb(ARRAY({own}))"
+    return f"""(
+        SELECT stored || jsonb_build_object('element', e {values}) AS document
+        FROM (SELECT document AS stored FROM {matches(query)}) matched,
+            LATERAL (SELECT DISTINCT e FROM ({" UNION ".join(groups)}) listed (e)) own) repeated"""
+
+
+def measured(selected: Measure, n: int) -> tuple[str, Field | None]:
+    """The rows of the group `members` for the measure at position `n`, and where their `document` has its value."""
+    if not is_array(selected.field):
+        return "unnest(members) document", selected.field
+    values = f"unnest(members) member, jsonb_array_elements(member -> 'v{n}') v"
+    return f"(SELECT jsonb_build_object('value', v) AS document FROM {values}) measured", Field("value")
+
+
+def measure(selected: Measure, n: int, column: str = "v") -> str:
+    """Selects the right results for the group `members`. There are several if values tie, and none for null.
+
+    With the `column` named `k`, a minimum or maximum is selected as its `key`.
+    """
+    rows, field = measured(selected, n)
+    if field is None:
         return f"SELECT count(*) FROM {rows}"
     value = value_at(selected.field.path)
     if selected.function in ("sum", "avg"):

@@ -22,6 +22,7 @@ mod index_scan;
 pub(crate) mod limits;
 pub mod locks;
 mod machine;
+mod moments;
 mod outstanding;
 mod peek;
 mod row_cache;
@@ -35,6 +36,7 @@ mod warm;
 
 pub(crate) use index_scan::Member;
 pub use machine::ShardMachine;
+pub(crate) use moments::Moment;
 pub(crate) use warm::Pass;
 
 /// A read advances the shard's time no further beyond the node's.
@@ -60,6 +62,10 @@ pub enum ShardReadError {
     Interrupted(#[from] tokio::task::JoinError),
     #[error("the shard is being split or merged")]
     Sealed,
+    #[error(
+        "too much has changed, or too many counts and aggregates are running, to read the shard at one moment"
+    )]
+    NoMoment,
 }
 
 /// The fault of a request that met a sealed shard.

@@ -162,10 +162,16 @@ pub const GROUP_FIELDS_MAX: usize = 8;
 pub const AGGREGATE_SELECT_MAX: usize = 16;
 /// Longest name of one, in bytes.
 pub const AGGREGATE_NAME_BYTES_MAX: usize = 160;
-/// Most groups of an aggregate.
+/// Most groups in the result of an aggregate.
 pub const GROUPS_MAX: usize = 10_000;
 /// Their memory, and also their JSON.
 pub const AGGREGATE_BYTES_MAX: usize = 16 << 20;
+/// The memory of all groups, if a `limit` returns only some.
+pub const LIMITED_GROUPS_BYTES_MAX: usize = 256 << 20;
+/// A node ends its reply when its groups take this much memory, and the reader asks for the rest.
+pub const GROUPS_REPLY_BYTES_MAX: usize = 4 << 20;
+/// What writes may replace in a shard while one count or aggregate reads it.
+pub const MOMENT_BYTES_MAX: usize = 256 << 20;
 /// Longest JSON of a value that `min` or `max` compares.
 pub const AGGREGATE_VALUE_BYTES_MAX: usize = 16 << 10;
 /// What one document may add to the groups of its array's elements. Each repeats the document's other values.

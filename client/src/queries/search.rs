@@ -45,6 +45,7 @@ pub struct Search<T> {
     pub(crate) partition: Option<String>,
     conditions: Vec<String>,
     pub(crate) request: QueryRequest,
+    group_limit: Option<u32>,
     kind: PhantomData<fn() -> T>,
 }
 
@@ -74,7 +75,7 @@ impl<T> Search<T> {
     pub(crate) fn new(core: Core, collection: String, partition: Option<String>) -> Self {
         let call = core.read(format!("query {collection}"));
         let (conditions, request) = (Vec::new(), QueryRequest::default());
-        Self { core, call, collection, partition, conditions, request, kind: PhantomData }
+        Self { core, call, collection, partition, conditions, request, group_limit: None, kind: PhantomData }
     }
 
     call_options!();
@@ -194,9 +195,9 @@ impl<T> Search<T> {
 
     /// Returns only these fields of each document, as a `U`.
     pub fn fields<U>(self, fields: impl IntoIterator<Item = impl Into<String>>) -> Search<U> {
-        let Self { core, call, collection, partition, conditions, mut request, .. } = self;
+        let Self { core, call, collection, partition, conditions, mut request, group_limit, .. } = self;
         request.fields = Some(fields.into_iter().map(Into::into).collect());
-        Search { core, call, collection, partition, conditions, request, kind: PhantomData }
+        Search { core, call, collection, partition, conditions, request, group_limit, kind: PhantomData }
     }
 
     /// Leaves out this many matches before the first page.
@@ -243,22 +244,30 @@ impl<T> Search<T> {
         self
     }
 
-    /// Computes the named values for each group of matches, in the order of the groups. Without `group_by`, there is one.
+    /// Makes [`Self::aggregate`] return only the first groups, at most 10,000. There may then be far more groups.
+    pub fn group_limit(mut self, groups: u32) -> Self {
+        self.group_limit = Some(groups);
+        self
+    }
+
+    /// Computes the named values for each group of matches. Without `group_by`, there is one. The groups ascend, unless
+    /// [`Self::order_by`] names values or fields of the groups.
     /// An item's `skipped` counts the values that its sums and means left out because they are not numbers.
     ///
     /// ```no_run
     /// # async fn run(orders: borough_client::Collection<serde_json::Value>) -> borough_client::Result<()> {
     /// use borough_client::http_api::Aggregation;
     ///
-    /// let select = [("n", Aggregation::count()), ("revenue", Aggregation::sum("total"))];
-    /// for item in orders.search().equals("shop", "a").aggregate(&["status"], &select).await? {
-    ///     println!("{}: {}", item.group["status"], item.values["revenue"]);
+    /// let select = [("orders", Aggregation::count()), ("sold", Aggregation::sum(".lines[].qty"))];
+    /// let best = orders.search().equals("shop", "a").order_by_descending("sold").group_limit(10);
+    /// for item in best.aggregate(&[".lines[].sku"], &select).await? {
+    ///     println!("{}: {}", item.group[".lines[].sku"], item.values["sold"]);
     /// }
     /// # Ok(()) }
     /// ```
     ///
     /// # Errors
-    /// Those of a read, and [`Error::Invalid`] for too many groups, or for a search with an order, `skip` or a page token.
+    /// Those of a read, and [`Error::Invalid`] for too many groups, or for a search with `skip` or a page token.
     pub async fn aggregate(
         self,
         group_by: &[&str],
@@ -289,14 +298,14 @@ impl<T> Search<T> {
         select: &[(&str, Aggregation)],
     ) -> Result<AggregateRequest> {
         let refused = |detail: &str| Error::refused(&self.call.operation, ProblemType::BadParameter, detail);
-        if self.request.order_by.is_some() || self.request.skip.is_some() || self.request.page_token.is_some()
-        {
-            return Err(refused("an aggregate takes no order, skip or page token"));
+        if self.request.skip.is_some() || self.request.page_token.is_some() {
+            return Err(refused("an aggregate takes no skip or page token"));
         }
         let mut request = AggregateRequest::default();
         (request.filter, request.scan, request.strict) =
             (self.condition()?, self.request.scan, self.request.strict);
         (request.start, request.end) = (self.request.start.clone(), self.request.end.clone());
+        (request.order_by, request.limit) = (self.request.order_by.clone(), self.group_limit);
         request.group_by = group_by.iter().map(|&field| field.to_owned()).collect();
         request.select = select.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
         if request.select.len() < select.len() {

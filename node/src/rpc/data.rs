@@ -576,6 +576,7 @@ pub(super) fn read_failed(error: ShardReadError) -> Fault {
     match error {
         ShardReadError::Barrier(error) => read_fault(error),
         ShardReadError::Sealed => crate::shard::sealed(),
+        error @ ShardReadError::NoMoment => Fault::new(FaultCode::Busy, error.to_string()),
         error @ ShardReadError::Interrupted(_) => Fault::new(FaultCode::NotFresh, error.to_string()),
         ShardReadError::Time(detail) => Fault::new(FaultCode::NotFresh, detail),
         ShardReadError::Store(error) => {

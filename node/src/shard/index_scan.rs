@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use borough_proto::data::work::Work;
 use borough_proto::wire;
-use borough_state::index::{Cursor, Merge, Selector, Watch};
+use borough_state::View;
+use borough_state::index::{Cursor, Merge, Replaced, Selector, Watch};
 use borough_state::reshard::Phase;
 use borough_state::txn::Table;
 
 use super::row_cache::{Cached, OnMiss};
-use super::{Shard, ShardReadError, Wait};
+use super::{Moment, Shard, ShardReadError, Wait};
 use crate::base::blocking::{self, Scans};
 use crate::raft::ReadError;
 
@@ -45,6 +46,8 @@ pub(crate) struct Member {
     now_ms: u64,
     /// The merge may leave out documents whose deadline is at most this.
     expired_until_ms: u64,
+    /// Only a shard that is read alone has one.
+    moment: Option<Arc<Moment>>,
 }
 
 impl Member {
@@ -61,16 +64,13 @@ impl Shard {
         scan: &wire::IndexScan,
         now_ms: u64,
         wait: Wait,
+        moment: Option<&Arc<Moment>>,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
-        let needs_counter =
-            if scan.checks_coverage { scan.index != 0 } else { scan.index == 0 && !scan.size };
-        if needs_counter {
-            self.machine.counted.lock().insert(scan.collection);
-        }
+        let now_ms = moment.map_or(now_ms, |moment| moment.now_ms);
         let (collection, partition) = (scan.collection, scan.partition.clone().filter(|_| scan.size));
         let range = borough_state::scan_range(&wire::Scan { collection, partition, ..Default::default() });
         let holders = |table: &Table| table.holders_in(range.clone());
-        let reply = self.read_committed(now_ms, wait, holders, || self.rows(scan, now_ms)).await?;
+        let reply = self.read_committed(now_ms, wait, holders, || self.rows(scan, now_ms, moment)).await?;
         self.machine.reads.fetch_add(reply.items.len() as u64, Ordering::Relaxed);
         Ok((reply, self.group.state.settle().await))
     }
@@ -86,20 +86,24 @@ impl Shard {
             Wait::Never | Wait::ForOutcomes(_) => return None,
         };
         let is_built = selector.is_served_by(&self.machine.indexes.load());
-        is_built.then_some(Member { shard: self, now_ms, expired_until_ms })
+        is_built.then_some(Member { shard: self, now_ms, expired_until_ms, moment: None })
     }
 
-    /// Like [`Self::index_scan`], for a selection. The reply names those of `others` that it covers too.
+    /// Like [`Self::index_scan`], for a selection. The reply names those of `others` that it covers too. With a `moment`,
+    /// there must be none.
     pub(crate) async fn select_with(
         &self,
         selector: &Arc<Selector>,
         now_ms: u64,
         wait: Wait,
+        moment: Option<&Arc<Moment>>,
         others: &[Member],
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
+        let now_ms = moment.map_or(now_ms, |moment| moment.now_ms);
         let holders = |table: &Table| selector.holders(table);
-        let reply =
-            self.read_committed(now_ms, wait, holders, || self.selected(selector, now_ms, others)).await?;
+        let reply = self
+            .read_committed(now_ms, wait, holders, || self.selected(selector, now_ms, moment, others))
+            .await?;
         Ok((reply, self.group.state.settle().await))
     }
 
@@ -108,10 +112,12 @@ impl Shard {
         &self,
         selector: &Arc<Selector>,
         now_ms: u64,
+        moment: Option<&Arc<Moment>>,
         others: &[Member],
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
         let is_own = |member: &Member| member.shard.group.replica == self.group.replica;
-        let mut members = vec![Member { shard: self.clone(), now_ms, expired_until_ms: u64::MAX }];
+        let mut members =
+            vec![Member { shard: self.clone(), now_ms, expired_until_ms: u64::MAX, moment: moment.cloned() }];
         members.extend(others.iter().filter(|other| !is_own(other)).cloned());
         // Readers that took their locks in different orders could deadlock with waiting applies.
         members.sort_by_key(|member| member.shard.group.replica);
@@ -152,12 +158,13 @@ impl Shard {
         &self,
         scan: &wire::IndexScan,
         now_ms: u64,
+        moment: Option<&Arc<Moment>>,
     ) -> Result<(wire::IndexScanReply, u64), ShardReadError> {
         let (mut cursor, mut watch) = (Cursor::new(scan.clone(), now_ms), Watch::default());
         // A size reads the documents that have expired, however many they are.
         if !scan.size
             && scan.ranges.len() <= INLINE_ROWS
-            && self.advance(&mut cursor, &mut watch, INLINE_ROWS)?
+            && self.advance(&mut cursor, &mut watch, moment, INLINE_ROWS)?
         {
             return Ok((cursor.reply, cursor.newest_deadline));
         }
@@ -168,12 +175,12 @@ impl Shard {
         let mut chunks = 1;
         let mut rows = if scan.index == 0 { FIRST_DOCUMENT_ROWS } else { CHUNK_ROWS };
         loop {
-            let (shard, waiting) = (self.clone(), Arc::downgrade(&caller));
+            let (shard, moment, waiting) = (self.clone(), moment.cloned(), Arc::downgrade(&caller));
             let take_turn = move || {
                 let _turn = turn;
                 // A long backlog of expired documents is read only for as long as the caller waits.
                 for _ in (0..chunks).take_while(|_| waiting.strong_count() > 0) {
-                    if shard.advance(&mut cursor, &mut watch, rows)? {
+                    if shard.advance(&mut cursor, &mut watch, moment.as_ref(), rows)? {
                         return Ok(ControlFlow::Break((cursor.reply, cursor.newest_deadline)));
                     }
                 }
@@ -188,14 +195,27 @@ impl Shard {
         }
     }
 
-    fn advance(&self, cursor: &mut Cursor, watch: &mut Watch, rows: usize) -> Result<bool, ShardReadError> {
+    fn advance(
+        &self,
+        cursor: &mut Cursor,
+        watch: &mut Watch,
+        moment: Option<&Arc<Moment>>,
+        rows: usize,
+    ) -> Result<bool, ShardReadError> {
         let _no_batches = self.machine.rows.read();
         let indexes = self.machine.indexes.load();
         if !cursor.is_served_by(&indexes) {
             return Err(lacks_index());
         }
         let space = &self.group.state.space().space;
-        Ok(cursor.advance_in(space, watch, &indexes, &self.machine.row_cache.tallies(space), rows)?)
+        let (tallies, nothing) = (self.machine.row_cache.tallies(space), Replaced::default());
+        let replaced = moment.map_or(&nothing, |moment| &moment.replaced);
+        let is_complete = cursor.advance_in(space, replaced, watch, &indexes, &tallies, rows)?;
+        if std::mem::take(&mut cursor.needs_counter) {
+            self.machine.counted.lock().insert(cursor.collection());
+        }
+        moment.map_or(Ok(()), |moment| moment.confirm(space))?;
+        Ok(is_complete)
     }
 }
 
@@ -301,7 +321,7 @@ fn scan_documents(
     let spaces: Vec<_> = members.iter().map(|member| member.shard.group.state.space()).collect();
     let views: Vec<_> = spaces.iter().map(|space| &space.space).collect();
     let pause_at = Cell::new(chunk_steps(scans));
-    let is_complete = merge.advance(&views, |taken| {
+    let is_complete = advance_over(merge, members, &views, |taken| {
         if taken < pause_at.get() {
             return true;
         }
@@ -351,10 +371,26 @@ fn advance_merge(
     let views: Vec<_> = views.collect();
     let views: Vec<_> = views.iter().collect();
     let may_go_on = |taken: u64| taken + engine_reads.load(Ordering::Relaxed) * ENGINE_READ_STEPS < steps;
-    Ok(merge.advance(&views, may_go_on)?)
+    advance_over(merge, members, &views, may_go_on)
 }
 
-fn lacks_index() -> ShardReadError {
+/// [`Merge::advance`] over the live view of each member, or at the moment of the only one.
+fn advance_over<V: View + ?Sized>(
+    merge: &mut Merge,
+    members: &[Member],
+    views: &[&V],
+    may_go_on: impl Fn(u64) -> bool,
+) -> Result<bool, ShardReadError> {
+    let ([Member { shard, moment: Some(moment), .. }], &[view]) = (members, views) else {
+        return Ok(merge.advance(views, may_go_on)?);
+    };
+    let advanced = merge.advance(&[&moment.replaced.over(view)], may_go_on);
+    // First, because without its moment a row may have no document.
+    moment.confirm(&shard.group.state.space().space)?;
+    Ok(advanced?)
+}
+
+pub(super) fn lacks_index() -> ShardReadError {
     ReadError::NotFresh("this replica does not have the index, or has closed its collection".to_owned())
         .into()
 }

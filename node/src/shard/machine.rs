@@ -31,6 +31,7 @@ use super::backpressure::Backpressure;
 use super::checkpoints::Checkpoints;
 use super::cost::Estimator;
 use super::locks::Locks;
+use super::moments::Moments;
 use super::outstanding::Outstanding;
 use super::row_cache::RowCache;
 use super::throttle::Throttle;
@@ -72,6 +73,7 @@ pub struct ShardMachine {
     /// Keeps batches out while index rows and their documents are read, or a size and the documents that have expired.
     pub(super) rows: RwLock<()>,
     pub(super) row_cache: RowCache,
+    pub(super) moments: Moments,
     pub(super) emptied: Emptied,
     /// The expired documents that sweeps have removed since the replica was opened.
     pub(super) expired: AtomicU64,
@@ -141,6 +143,7 @@ impl ShardMachine {
             outstanding: Outstanding::default(),
             rows: RwLock::default(),
             row_cache: RowCache::default(),
+            moments: Moments::default(),
             emptied: Emptied::default(),
             expired: AtomicU64::new(0),
             sweep_target: Mutex::default(),
@@ -424,6 +427,9 @@ impl ShardMachine {
         self.row_cache.before_batch(&self.cache, space, &applied.batch);
         self.next_time_ms.store(applied.header.time_ms, Ordering::Release);
         let cached_as = self.cached_as.lock().take();
+        self.moments.before_batch(&applied.batch, |key| {
+            cached(&self.cache, cached_as, key).map_or_else(|| space.get(key), Ok)
+        });
         in_place(written_bytes, || space.apply(applied.batch))?;
         self.emptied.after_batch(&applied.touched);
         let mut concerns_all = before.is_closed() || applied.header.is_closed();

@@ -118,7 +118,7 @@ async fn partitions_are_measured_on_few_threads_and_never_wait_for_queries() {
         let partition = Some(id.to_owned());
         let scan =
             wire::IndexScan { collection: 1, size: true, count: true, partition, ..Default::default() };
-        let measuring = alone.shard.index_scan(&scan, 1_000, Wait::ForOutcomes(Clock::Leader));
+        let measuring = alone.shard.index_scan(&scan, 1_000, Wait::ForOutcomes(Clock::Leader), None);
         tokio::time::timeout(Duration::from_secs(1), measuring).await.ok().map(|done| done.unwrap().0.count)
     };
     let (pages, scans) = (&alone.node.admission.scans.pages, &alone.node.admission.scans);
@@ -166,7 +166,7 @@ async fn a_closed_collection_is_neither_read_nor_written() {
                 .scan(wire::Scan { collection: 1, ..Default::default() }, 0, Wait::ForOutcomes(Clock::Leader))
                 .await
                 .is_ok(),
-            shard.index_scan(&count, 0, Wait::ForOutcomes(Clock::Leader)).await.is_ok(),
+            shard.index_scan(&count, 0, Wait::ForOutcomes(Clock::Leader), None).await.is_ok(),
         ]
     };
     assert_eq!(served().await, [true; 5]);
@@ -192,9 +192,9 @@ async fn while_the_engine_is_slow_only_a_query_that_needs_it_moves_to_another_th
         Arc::new(borough_state::index::Selector::new(scan, select).unwrap())
     };
     let (no_range, listing) = (selector(vec![wire::Choice::default()]), selector(Vec::new()));
-    assert!(shard.select_with(&no_range, 0, Wait::Never, &[]).now_or_never().unwrap().is_ok());
-    assert!(shard.select_with(&listing, 0, Wait::Never, &[]).now_or_never().is_none());
-    assert_eq!(shard.select_with(&listing, 0, Wait::Never, &[]).await.unwrap().0.items.len(), 2);
+    assert!(shard.select_with(&no_range, 0, Wait::Never, None, &[]).now_or_never().unwrap().is_ok());
+    assert!(shard.select_with(&listing, 0, Wait::Never, None, &[]).now_or_never().is_none());
+    assert_eq!(shard.select_with(&listing, 0, Wait::Never, None, &[]).await.unwrap().0.items.len(), 2);
     alone.end().await;
 }
 

@@ -1,12 +1,12 @@
 //! Runs an aggregate: merges the nodes' partial results, round by round.
 
 use borough_net::load::memory::Limit;
-use borough_proto::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX};
+use borough_proto::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX, LIMITED_GROUPS_BYTES_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{AggregateItem, AggregateReply};
 use borough_proto::{ShardId, wire};
 use borough_query::Invalid;
-use borough_query::planner::aggregate::{AggregatePlan, Groups};
+use borough_query::planner::aggregate::{AggregatePlan, Groups, Ranking};
 use tokio::time::Instant;
 
 use super::pace::{Pace, too_slow};
@@ -14,10 +14,12 @@ use super::query::no_groups;
 use super::{ForwardError, ReadContext, Reader, Why, failure};
 
 /// Results that are computed before other requests get a turn.
-const CHUNK_GROUPS: usize = 128;
+const CHUNK_ITEMS: usize = 128;
+/// Likewise, the groups that are merged or ranked.
+const CHUNK_GROUPS: usize = 512;
 
 impl<C: ReadContext> Reader<'_, C> {
-    /// All groups of an aggregate, or the problem if they are past a limit or take longer than the deadline allows.
+    /// The groups of an aggregate, or the problem if they are past a limit or take longer than the deadline allows.
     ///
     /// # Errors
     /// The first error of a shard.
@@ -26,7 +28,7 @@ impl<C: ReadContext> Reader<'_, C> {
         plan: &AggregatePlan,
     ) -> Result<Result<AggregateReply, Problem>, ForwardError> {
         let (mut groups, mut reserved) = (Groups::new(plan.request.clone()), 0);
-        let mut walk = self.walk(&plan.selection)?;
+        let mut walk = self.walk(&plan.selection)?.at_one_moment();
         let mut pace = Pace::new(Instant::now(), self.deadline);
         let ask = |select: &mut wire::Select| select.aggregate = Some(plan.request.clone());
         loop {
@@ -35,25 +37,14 @@ impl<C: ReadContext> Reader<'_, C> {
                 Ok(None) => break,
                 Err(error) => return pace.explain(error, &plan.selection).map(Err),
             };
+            if walk.starts_over {
+                groups = Groups::new(plan.request.clone());
+            }
             for reply in replies {
                 let part = *reply.groups.ok_or_else(no_groups)?;
-                if let Some(detail) = part.refusal {
-                    return Ok(Err(if part.is_mistyped {
-                        Problem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))
-                    } else {
-                        Problem::new(ProblemType::QueryTooCostly, detail)
-                    }));
+                if let Err(problem) = self.merge_groups(plan, &mut groups, part, &mut reserved).await? {
+                    return Ok(Err(problem));
                 }
-                groups.note(part.widest);
-                part.groups.into_iter().for_each(|group| groups.merge(group));
-                if groups.count() > GROUPS_MAX {
-                    return Ok(Err(too_large(GROUPS_MAX, "groups", groups.take().widest)));
-                }
-                if groups.bytes() > AGGREGATE_BYTES_MAX {
-                    return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups", groups.take().widest)));
-                }
-                self.reserve_up_to(&mut reserved, groups.bytes())?;
-                tokio::task::yield_now().await;
             }
             if pace.is_spent_at(Instant::now()) && !walk.is_done() {
                 return Ok(Err(too_slow(&plan.selection)));
@@ -62,31 +53,85 @@ impl<C: ReadContext> Reader<'_, C> {
         if let Some(problem) = self.refuse_own_ids(&plan.selection).await? {
             return Ok(Err(problem));
         }
-        let mut warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {
+        let warnings = match self.review(&plan.selection, &walk.checks, groups.count() > 0).await? {
             Ok(warnings) => warnings,
             Err(problem) => return Ok(Err(problem)),
         };
-        let wire::AggregateGroups { mut groups, widest, .. } = groups.take();
-        for invalid in plan.numbers_as_text(&groups) {
+        if groups.count() == 0 && plan.request.group_by.is_empty() {
+            groups.merge(&wire::AggregateGroup::default());
+        }
+        self.first_groups(plan, &groups, warnings, &mut reserved).await
+    }
+
+    /// Adds a node's reply.
+    async fn merge_groups(
+        &self,
+        plan: &AggregatePlan,
+        groups: &mut Groups,
+        part: wire::AggregateGroups,
+        reserved: &mut usize,
+    ) -> Result<Result<(), Problem>, ForwardError> {
+        if let Some(detail) = part.refusal {
+            return Ok(Err(if part.is_mistyped {
+                Problem::invalid(ProblemType::BadParameter, Invalid::new("select", detail))
+            } else {
+                Problem::new(ProblemType::QueryTooCostly, detail)
+            }));
+        }
+        groups.note(part.widest);
+        let bytes_max = if plan.limit.is_some() { LIMITED_GROUPS_BYTES_MAX } else { AGGREGATE_BYTES_MAX };
+        let mut left = part.groups.into_iter();
+        while !left.as_slice().is_empty() {
+            left.by_ref().take(CHUNK_GROUPS).for_each(|group| groups.merge(&group));
+            if plan.limit.is_none() && groups.count() > GROUPS_MAX {
+                return Ok(Err(too_large(plan, GROUPS_MAX, "groups", groups)));
+            }
+            if groups.filled_bytes() > bytes_max {
+                return Ok(Err(too_large(plan, bytes_max, "bytes of groups", groups)));
+            }
+            self.reserve_up_to(reserved, groups.allocated_bytes())?;
+            tokio::task::yield_now().await;
+        }
+        Ok(Ok(()))
+    }
+
+    /// The result, from groups that have all of their documents.
+    async fn first_groups(
+        &self,
+        plan: &AggregatePlan,
+        groups: &Groups,
+        mut warnings: Vec<String>,
+        reserved: &mut usize,
+    ) -> Result<Result<AggregateReply, Problem>, ForwardError> {
+        let (mut ranking, held) = (Ranking::new(plan, groups), groups.allocated_bytes());
+        for group in 0..groups.count() {
+            ranking.offer(group);
+            self.reserve_up_to(reserved, held + ranking.bytes())?;
+            if (group + 1).is_multiple_of(CHUNK_GROUPS) {
+                if Instant::now() >= self.deadline {
+                    return Ok(Err(too_slow(&plan.selection)));
+                }
+                tokio::task::yield_now().await;
+            }
+        }
+        let first = ranking.finish();
+        for invalid in plan.numbers_as_text(groups, &first) {
             if plan.selection.is_strict {
                 return Ok(Err(Problem::invalid(ProblemType::BadParameter, invalid)));
             }
             warnings.push(invalid.detail);
         }
         warnings.dedup();
-        if groups.is_empty() && plan.request.group_by.is_empty() {
-            groups.push(wire::AggregateGroup::default());
-        }
-        let (mut items, mut bytes) = (Vec::with_capacity(groups.len()), 0);
-        for group in groups {
-            let item = plan.item(group);
+        let (mut items, mut bytes) = (Vec::with_capacity(first.len()), 0);
+        for group in first {
+            let item = plan.item(groups, group);
             bytes += json_bytes(&item);
             if bytes > AGGREGATE_BYTES_MAX {
-                return Ok(Err(too_large(AGGREGATE_BYTES_MAX, "bytes of groups", widest)));
+                return Ok(Err(too_large(plan, AGGREGATE_BYTES_MAX, "bytes of groups", groups)));
             }
+            self.reserve_up_to(reserved, held + bytes)?;
             items.push(item);
-            if items.len().is_multiple_of(CHUNK_GROUPS) {
-                self.reserve_up_to(&mut reserved, bytes)?;
+            if items.len().is_multiple_of(CHUNK_ITEMS) {
                 tokio::task::yield_now().await;
             }
         }
@@ -107,10 +152,12 @@ fn json_bytes(item: &AggregateItem) -> usize {
     members.chain(item.skipped.keys().map(String::len)).sum()
 }
 
-fn too_large(limit: usize, what: &str, widest: Option<wire::DocumentCount>) -> Problem {
+fn too_large(plan: &AggregatePlan, limit: usize, what: &str, groups: &Groups) -> Problem {
+    let widest = groups.widest.as_ref();
     let cause = widest.map(|most| format!(", and {} alone is in {} groups", most.document, most.count));
     let cause = cause.unwrap_or_default();
+    let first = if plan.limit.is_none() { "ask for the first ones with orderBy and limit, " } else { "" };
     let detail =
-        format!("gives more than {limit} {what}{cause}; narrow the filter, or group by fewer fields");
+        format!("gives more than {limit} {what}{cause}; {first}narrow the filter, or group by fewer fields");
     Problem::invalid(ProblemType::QueryTooCostly, Invalid::new("groupBy", detail).limit(limit))
 }

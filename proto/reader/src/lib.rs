@@ -13,6 +13,7 @@ mod aggregate;
 pub mod costly;
 mod expand;
 mod many;
+mod moments;
 mod omission;
 mod pace;
 mod query;

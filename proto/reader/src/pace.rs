@@ -39,6 +39,11 @@ impl Pace {
         }
     }
 
+    /// For a read that reports a passed deadline as it comes.
+    pub fn without_probe(self) -> Self {
+        Self { probe_until: None, ..self }
+    }
+
     /// The deadline of the probe, if one is still to be sent.
     pub fn take_probe(&mut self) -> Option<Instant> {
         self.probe_until.take()
@@ -163,6 +168,33 @@ mod tests {
         for ending in Box::pin(endings(|| Act::Break, || Act::Break, allowed)).await {
             assert_eq!(ending.unwrap_err().why, Why::Unavailable);
         }
+    }
+
+    /// The count of a shard whose replies have these moments in turn. Each counts 1, and a pass takes three.
+    async fn count_at(moments: &'static [u64]) -> Result<u64, ForwardError> {
+        let mut moments = moments.iter().copied().cycle();
+        let cluster = Cluster::start(1, move |_, request| {
+            let Some(wire::data_request::Op::IndexScan(scan)) = &request.op else { return Act::Break };
+            let resume = (scan.start.len() < 2).then(|| Bytes::from(vec![1; scan.start.len() + 1]));
+            let moment = moments.next().unwrap();
+            let reply = wire::IndexScanReply { count: 1, resume, moment, ..Default::default() };
+            Act::Answer(wire::data_reply::Result::IndexScan(reply))
+        })
+        .await;
+        let map = ClusterMap::try_from(cluster.map.borrow().clone()).unwrap();
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let mut reader = Reader { forwarder: &cluster.forwarder, map: &map, deadline, context: Linearizable };
+        Box::pin(reader.count_all(1)).await
+    }
+
+    #[tokio::test]
+    async fn a_count_starts_over_when_its_shard_has_lost_the_moment() {
+        // A node of release 0.7 has no moments.
+        let cases: [&[u64]; 4] = [&[5], &[0], &[5, 5, 6, 7, 7, 7], &[5, 0, 0, 0, 0]];
+        for moments in cases {
+            assert_eq!(Box::pin(count_at(moments)).await.unwrap(), 3, "{moments:?}");
+        }
+        assert_eq!(Box::pin(count_at(&[5, 6])).await.unwrap_err().why, Why::Overloaded);
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@ use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::rest::http_api::Size;
 use borough_proto::{NodeId, ShardId, wire};
 
+use super::walk::Walk;
 use super::{Answer, ForwardError, ReadContext, Reader, Why, failure};
 
 /// One page of a query.
@@ -48,16 +49,9 @@ impl<C: ReadContext> Reader<'_, C> {
         shards: Vec<ShardId>,
         range: wire::IndexScan,
     ) -> Result<u64, ForwardError> {
-        let from = |start| wire::IndexScan { start, count: true, reverse: false, ..range.clone() };
-        let mut scans: Vec<_> = shards.into_iter().map(|shard| (shard, from(range.start.clone()))).collect();
-        let mut total = 0;
-        while !scans.is_empty() {
-            let replies = self.scatter(&scans).await?;
-            total += replies.iter().map(|(_, reply)| reply.count).sum::<u64>();
-            scans =
-                replies.into_iter().filter_map(|(shard, reply)| Some((shard, from(reply.resume?)))).collect();
-        }
-        Ok(total)
+        let scan = wire::IndexScan { count: true, reverse: false, ..range };
+        let walk = Walk::of_scan(&scan, shards);
+        self.count_in(&mut if scan.size { walk } else { walk.at_one_moment() }, |_| {}).await
     }
 
     pub(super) async fn scatter(
@@ -74,6 +68,17 @@ impl<C: ReadContext> Reader<'_, C> {
         nodes: &[Option<NodeId>],
         is_strict: bool,
     ) -> Result<Vec<(ShardId, wire::IndexScanReply)>, ForwardError> {
+        let answers = self.ask(scans, nodes, is_strict).await?;
+        Ok(answers.into_iter().map(|answer| (answer.shard, answer.body)).collect())
+    }
+
+    /// [`Self::scatter_to`], which also says who has answered.
+    pub(super) async fn ask(
+        &mut self,
+        scans: &[(ShardId, wire::IndexScan)],
+        nodes: &[Option<NodeId>],
+        is_strict: bool,
+    ) -> Result<Vec<Answer<wire::IndexScanReply>>, ForwardError> {
         // However many rounds a query takes, it keeps no more than it asks for in one.
         memory::keep_at_most(2 * PAGE_BYTES_MAX as usize);
         let shards: Vec<_> = scans
@@ -104,7 +109,7 @@ impl<C: ReadContext> Reader<'_, C> {
                     attempts: answer.attempts,
                 });
             }
-            replies.push((answer.shard, answer.body));
+            replies.push(answer);
         }
         Ok(replies)
     }

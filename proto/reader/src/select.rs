@@ -21,9 +21,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::skip::Samples;
-use super::pace::Pace;
-use super::query::no_groups;
-use super::{ForwardError, Found, ReadContext, Reader, Why, failure};
+use super::{ForwardError, Found, ReadContext, Reader};
 
 /// One round may take this part of the bound on a query's work.
 const ROUNDS: u32 = 8;
@@ -228,24 +226,19 @@ impl<C: ReadContext> Reader<'_, C> {
         &mut self,
         selection: &Selection,
     ) -> Result<(u64, Vec<wire::PathCheck>), ForwardError> {
-        if !selection.has_branches() {
-            let mut run = Run { homes: self.homes_of_ids(selection)?, ..Run::new(selection) };
-            return Ok((self.total(&mut run, false).await?.unwrap_or_default(), run.checks));
+        let has_branches = selection.has_branches();
+        if (selection.claim.is_some() && !has_branches)
+            || (selection.scans() && selection.select.filter.is_empty())
+        {
+            let mut run = Run::new(selection);
+            return Ok((self.total(&mut run).await?.unwrap_or_default(), run.checks));
         }
-        // An aggregate without fields is a count, and reads all branches of an `OR` at once.
-        let (mut walk, mut pace) = (self.walk(selection)?, Pace::new(Instant::now(), self.deadline));
-        let ask = |select: &mut wire::Select| select.aggregate = Some(wire::Aggregate::default());
-        let mut count = 0;
-        while let Some(replies) = self.step(&mut walk, &mut pace, ask).await? {
-            for reply in replies {
-                let part = reply.groups.ok_or_else(no_groups)?;
-                if let Some(detail) = &part.refusal {
-                    return Err(failure(ShardId(0), Why::Invalid, detail));
-                }
-                count += part.groups.iter().map(|group| group.count).sum::<u64>();
-            }
-        }
-        Ok((count, walk.checks))
+        // An aggregate without fields is a count too, and reads all branches of an `OR` at once.
+        let mut counting = selection.clone();
+        (counting.scan.count, counting.select.ranks_only) = (true, true);
+        let ask = |select: &mut wire::Select| select.aggregate = has_branches.then(wire::Aggregate::default);
+        let mut walk = self.walk(&counting)?.at_one_moment();
+        Ok((self.count_in(&mut walk, ask).await?, walk.checks))
     }
 
     /// A page of a query, or the problem if its sort, `skip` or `totalSize` is past the bound.
@@ -300,7 +293,7 @@ impl<C: ReadContext> Reader<'_, C> {
             selected.total_size = if selection.after.is_none() && selected.found.next_page_token.is_none() {
                 Some(u64::from(skipped) + selected.found.documents.len() as u64)
             } else {
-                self.total(&mut run, true).await?
+                self.total(&mut run).await?
             };
             if selected.total_size.is_none() {
                 return Ok(Err(too_much(
@@ -418,8 +411,8 @@ impl<C: ReadContext> Reader<'_, C> {
         Ok(merged)
     }
 
-    /// The number of all matches. `None` if the count is `bounded` and passes the bound.
-    async fn total(&mut self, run: &mut Run<'_>, bounded: bool) -> Result<Option<u64>, ForwardError> {
+    /// The number of all matches. `None` if the count passes the bound.
+    async fn total(&mut self, run: &mut Run<'_>) -> Result<Option<u64>, ForwardError> {
         let selection = run.selection;
         if selection.claim.is_some() {
             return Ok(Some(self.look_up(run).await?.is_some().into()));
@@ -431,7 +424,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let (mut pending, mut total) = (self.pending(run, None)?, 0);
         run.work = Work::default();
         while !pending.is_empty() {
-            if bounded && run.work.is_spent() {
+            if run.work.is_spent() {
                 return Ok(None);
             }
             let due = std::mem::take(&mut pending);

@@ -35,7 +35,8 @@ fn query_partition() {}
 #[utoipa::path(post, path = "/v1/{collection}:aggregate", operation_id = "aggregateDocuments", tag = "collections",
     params(InCollection, Freshness, Session, Timeout),
     request_body(content = AggregateRequest, example = json!({
-        "groupBy": ["city"], "select": {"people": {"count": true}, "meanAge": {"avg": "age"}}
+        "groupBy": ["city"], "select": {"people": {"count": true}, "meanAge": {"avg": "age"}},
+        "orderBy": "people desc", "limit": 10
     })),
     responses((status = 200, description = "Up to 10,000 groups.", body = AggregateReply),
         (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]

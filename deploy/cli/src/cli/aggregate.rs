@@ -7,7 +7,7 @@ use super::Target;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  borough aggregate orders --group-by status --select count --select revenue=sum:total"
+    after_help = "Example:\n  borough aggregate orders --group-by status --select count --select revenue=sum:total\n  borough aggregate orders --group-by '.lines[].sku' --select 'sold=sum:.lines[].qty' --order-by 'sold desc' --limit 10"
 )]
 pub struct AggregateArgs {
     /// Collection name
@@ -30,6 +30,12 @@ pub struct AggregateArgs {
     /// Compute count, sum:FIELD, avg:FIELD, min:FIELD or max:FIELD, optionally after NAME=. Repeat it for more values
     #[arg(long, value_name = "VALUE", value_parser = named, required_unless_present = "group_by")]
     pub select: Vec<(String, Aggregation)>,
+    /// Sort the groups by values of --select or fields of --group-by, such as 'revenue desc'
+    #[arg(long, value_name = "NAMES")]
+    pub order_by: Option<String>,
+    /// Print only the first groups
+    #[arg(long, value_name = "COUNT")]
+    pub limit: Option<u32>,
     /// Read the whole collection instead of an index
     #[arg(long)]
     pub scan: bool,

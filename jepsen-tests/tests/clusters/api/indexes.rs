@@ -13,6 +13,7 @@ mod escapes;
 mod expand;
 mod global;
 mod long;
+mod moments;
 mod paths;
 mod queries;
 mod results;
@@ -56,6 +57,7 @@ async fn contract() -> Result<()> {
     let mut cases = Cases::new();
     cases.run("nulls, nested fields, large numbers and large documents", queries::nulls(http)).await;
     cases.run("a long skip over several nodes", skips::run(http)).await;
+    cases.run("totals within a tenant are exact during transfers", moments::within_a_tenant(http)).await;
     cases.run("commands, export and import", commands::round_trip(http)).await;
     cases.run("messages escape the control characters of keys", escapes::run(http)).await;
     cases.run("all indexes match their documents", commands::check(http)).await;

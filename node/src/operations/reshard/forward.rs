@@ -79,7 +79,9 @@ impl<'a> Forward<'a> {
             Op::Read(read) => Answer::Read(self.read(read).await?),
             Op::Write(write) => Answer::Write(self.write(write.command.unwrap_or_default()).await?),
             Op::Scan(scan) => Answer::Scan(self.scan(scan).await?),
-            Op::IndexScan(scan) if scan.select.is_some() => Answer::IndexScan(self.select(scan).await?),
+            Op::IndexScan(scan) if scan.select.is_some() || scan.moment.is_some() => {
+                Answer::IndexScan(self.select(scan).await?)
+            }
             Op::IndexScan(scan) if scan.count || scan.index == 0 => {
                 Answer::IndexScan(self.count(scan).await?)
             }
@@ -281,8 +283,9 @@ impl<'a> Forward<'a> {
     }
 
     /// Successors stop at different ranks, and only what lies before all of those can be reported, or counted.
+    /// With a fold or a moment, each has its own part of the reply instead.
     async fn select(&self, mut scan: wire::IndexScan) -> Result<wire::IndexScanReply, Fault> {
-        let (counts, reverse) = (std::mem::take(&mut scan.count), scan.reverse);
+        let (counts, reverse) = (scan.moment.is_none() && std::mem::take(&mut scan.count), scan.reverse);
         if let Some(select) = scan.select.as_mut().filter(|_| counts) {
             (select.ranks_only, scan.limit) = (true, u32::MAX);
         }
@@ -298,7 +301,7 @@ impl<'a> Forward<'a> {
             all.rows_read += part.rows_read;
             all.bytes_read += part.bytes_read;
             folds &= part.folded;
-            if part.folded {
+            if part.folded || scan.moment.is_some() {
                 all.parts.push(wire::SuccessorReply { hashes, reply: Some(part) });
                 continue;
             }

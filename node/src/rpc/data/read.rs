@@ -20,10 +20,12 @@ use super::room::{Attempt, Cut, RequestMemory};
 use super::{barrier, merge, read_failed, read_time, with_deadline};
 use crate::node::Node;
 use crate::raft::Shortcuts;
-use crate::shard::{Shard, Wait};
+use crate::shard::{Moment, Shard, Wait};
 
 /// The index of the last log entry that a read includes.
 type LogIndex = u64;
+/// A moment, and what the barrier before it has returned.
+type AtMoment = (Arc<Moment>, Wait);
 
 /// What every read needs before it may begin.
 pub(super) struct Reading<'a> {
@@ -126,15 +128,54 @@ impl Reading<'_> {
                 return Err(Fault::new(code, detail));
             }
         }
-        if scan.select.is_none() && (scan.index == 0 || scan.count) {
-            let wait = self.barrier(scan.freshness).await?;
-            let counting = shard.index_scan(&scan, read_time(shard), wait);
-            let (reply, log_index) = with_deadline(deadline, counting).await?.map_err(read_failed)?;
-            return Ok((Answer::IndexScan(reply), log_index));
+        let at = match scan.moment.take() {
+            Some(wanted) => {
+                scan.others.clear();
+                Some(Box::pin(self.moment(node, &wanted, &scan, room.caller)).await?)
+            }
+            None => None,
+        };
+        let (mut reply, log_index) = if scan.select.is_none() && (scan.index == 0 || scan.count) {
+            let wait = self.barrier_unless(at.as_ref(), scan.freshness).await?;
+            let moment = at.as_ref().map(|(moment, _)| moment);
+            let counting = shard.index_scan(&scan, read_time(shard), wait, moment);
+            with_deadline(deadline, counting).await?.map_err(read_failed)?
+        } else {
+            let expected = expected_of_query(&scan);
+            let others = std::mem::take(&mut scan.others);
+            let select = |limit| self.select(node, scan.clone(), others.clone(), at.as_ref(), limit);
+            room.fill(expected, deadline, select).await?
+        };
+        if let Some(keeping) = at.and_then(|(moment, _)| moment.sign(&mut reply)) {
+            node.tasks.spawn(node.stop.clone().run_until_cancelled_owned(keeping));
         }
-        let expected = expected_of_query(&scan);
-        let others = std::mem::take(&mut scan.others);
-        room.fill(expected, deadline, |limit| self.select(node, scan.clone(), others.clone(), limit)).await
+        Ok((Answer::IndexScan(reply), log_index))
+    }
+
+    /// Passes the barrier, and then finds or takes the moment.
+    async fn moment(
+        &self,
+        node: &Node,
+        wanted: &wire::Moment,
+        scan: &wire::IndexScan,
+        caller: u64,
+    ) -> Result<AtMoment, Fault> {
+        let wait = self.barrier(scan.freshness).await?;
+        let reservation = || node.admission.memory.reservation(caller);
+        let taking = self.shard.moment(wanted, scan, read_time(self.shard), wait, reservation);
+        Ok((with_deadline(self.deadline, taking).await?.map_err(read_failed)?, wait))
+    }
+
+    /// A read `at` a moment has passed it already.
+    async fn barrier_unless(
+        &self,
+        at: Option<&AtMoment>,
+        freshness: Option<wire::Freshness>,
+    ) -> Result<Wait, Fault> {
+        match at {
+            Some(&(_, wait)) => Ok(wait),
+            None => self.barrier(freshness).await,
+        }
     }
 
     /// One attempt at a query, within `limit` bytes.
@@ -143,8 +184,9 @@ impl Reading<'_> {
         node: &Node,
         mut scan: wire::IndexScan,
         others: Vec<wire::OtherShard>,
+        at: Option<&AtMoment>,
         limit: usize,
-    ) -> Result<Attempt<(Answer, LogIndex)>, Fault> {
+    ) -> Result<Attempt<(wire::IndexScanReply, LogIndex)>, Fault> {
         let &Self { map, shard, shortcuts, deadline } = self;
         let lowered = lowered(scan.limit_bytes, limit);
         scan.limit_bytes = lowered.unwrap_or(scan.limit_bytes);
@@ -161,8 +203,9 @@ impl Reading<'_> {
         });
         // Together, so that their confirmations share a message.
         let members = async { Ok(merge::members(node, map, &selector, others, shortcuts, deadline).await) };
-        let (wait, members) = futures::future::try_join(self.barrier(freshness), members).await?;
-        let selecting = shard.select_with(&selector, read_time(shard), wait, &members);
+        let (wait, members) = futures::future::try_join(self.barrier_unless(at, freshness), members).await?;
+        let moment = at.map(|(moment, _)| moment);
+        let selecting = shard.select_with(&selector, read_time(shard), wait, moment, &members);
         let (reply, log_index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
         let items = reply.items.len();
         let bytes = reply.encoded_len();
@@ -179,6 +222,6 @@ impl Reading<'_> {
             None => bytes > limit && (reply.more || reply.resume.is_some()),
         };
         let cut = (lowered.is_some() && is_short).then_some(Cut { items, wanted });
-        Ok(Attempt { result: (Answer::IndexScan(reply), log_index), bytes, cut })
+        Ok(Attempt { result: (reply, log_index), bytes, cut })
     }
 }

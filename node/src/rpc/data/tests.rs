@@ -468,7 +468,7 @@ async fn requests_in_flight_on_a_replica_that_moves_away_are_sent_elsewhere() {
     let faults = [
         shard.read(&key, 1, Wait::ForOutcomes(Clock::Leader), usize::MAX).await.map_err(read_failed).err(),
         shard.scan(scan, 1, Wait::ForOutcomes(Clock::Leader)).await.map_err(read_failed).err(),
-        shard.index_scan(&count, 1, Wait::ForOutcomes(Clock::Leader)).await.map_err(read_failed).err(),
+        shard.index_scan(&count, 1, Wait::ForOutcomes(Clock::Leader), None).await.map_err(read_failed).err(),
         transactions::write(leader, write, deadline).await.err(),
         // Pulls, backups and splits read this way.
         transactions::scan(leader, |storage| borough_state::load_header(&storage.space)).await.err(),

@@ -267,7 +267,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     }
 
     fn write(&mut self, key: Bytes, old: Option<&Record>, record: &Record) -> Result<(), StoreError> {
-        self.resize(&key, size_of_record(&key, Some(record)) - size_of_record(&key, old))?;
+        self.resize(&key, size_of_record(&key, old), size_of_record(&key, Some(record)))?;
         let expired_at = old.and_then(|old| old.expires_ms);
         if expired_at != record.expires_ms {
             if let Some(expires_ms) = expired_at {
@@ -289,7 +289,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Removes a document but not its index rows. `old` need not have its body.
     pub(crate) fn remove(&mut self, key: Bytes, old: &Record, body_bytes: usize) -> Result<(), StoreError> {
         if old.flags & CLAIM == 0 {
-            self.resize(&key, -document_bytes(&key, body_bytes).cast_signed())?;
+            self.resize(&key, document_bytes(&key, body_bytes).cast_signed(), 0)?;
         }
         if let Some(expires_ms) = old.expires_ms {
             self.overlay.remove(keys::expiry(expires_ms, &key));

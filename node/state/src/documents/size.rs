@@ -1,4 +1,5 @@
-//! The sizes of collections and partitions, kept in the batch that changes their documents. Format 3.
+//! The sizes of collections and partitions, kept in the batch that changes their documents. Format 3. Since format 8, also
+//! the number of a collection's documents.
 //!
 //! Collections are counted in memory and stored once per batch. Documents from before format 3 are added in key order,
 //! by entries that the leader proposes. A partition has a record only once a quota has needed its size. Splits and
@@ -85,6 +86,9 @@ pub(crate) struct Usage {
     /// The size of the collection's change records of format 3 that are not trimmed yet.
     #[prost(uint64, tag = "3")]
     pub changes_bytes: u64,
+    /// The number of its documents. It stays 0 for as long as it has had any since before [`Feature::Counts`].
+    #[prost(uint64, tag = "4")]
+    pub documents: u64,
 }
 
 /// The record of a partition.
@@ -211,21 +215,40 @@ pub(crate) fn recorded<V: View + ?Sized>(
         let size = view.get(&partition_key(partition))?.map(decode::<PartitionSize>).transpose()?;
         return Ok(size.filter(|size| size.through.is_none()).map(|size| size.bytes));
     }
+    Ok(usage(view, collection)?.map(|usage| usage.bytes))
+}
+
+/// The recorded number of a collection's documents, if there is one.
+pub(crate) fn recorded_documents<V: View + ?Sized>(
+    view: &V,
+    collection: u32,
+) -> Result<Option<u64>, StoreError> {
+    let counted = usage(view, collection)?.filter(|usage| usage.documents > 0 || usage.bytes == 0);
+    Ok(counted.map(|usage| usage.documents))
+}
+
+/// `None` until the shard is measured.
+fn usage<V: View + ?Sized>(view: &V, collection: u32) -> Result<Option<Usage>, StoreError> {
     if !crate::load_header(view)?.measured {
         return Ok(None);
     }
-    decode::<Usage>(view.get(&collection_key(collection))?.unwrap_or_default()).map(|usage| Some(usage.bytes))
+    decode(view.get(&collection_key(collection))?.unwrap_or_default()).map(Some)
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
-    /// Adds a change of the document under `key` to the sizes of its collection and partition.
-    pub(crate) fn resize(&mut self, key: &[u8], growth: i64) -> Result<(), StoreError> {
+    /// Adds a change of the document under `key` to the sizes of its collection and partition. No document has size 0.
+    pub(crate) fn resize(&mut self, key: &[u8], before: i64, after: i64) -> Result<(), StoreError> {
+        let growth = after - before;
         if growth == 0 || !self.header.has(Feature::Sizes) {
             return Ok(());
         }
         let Some(collection) = keys::parse_collection(key) else { return Ok(()) };
         let is_counted = self.header.measured || *key <= *self.shard.sizes.through;
+        let may_start = self.header.measured && self.header.has(Feature::Counts);
         let usage = self.shard.sizes.edit(collection);
+        if usage.documents > 0 || (may_start && usage.bytes == 0) {
+            usage.documents = usage.documents.saturating_add_signed(after.signum() - before.signum());
+        }
         if is_counted {
             usage.bytes = usage.bytes.saturating_add_signed(growth);
         }

@@ -1,6 +1,6 @@
 //! Counts index rows or documents, and measures documents, in chunks. The caller keeps apply out during each chunk.
 
-use std::ops::Bound;
+use std::ops::{Bound, Range};
 use std::sync::Arc;
 
 use borough_node_storage::store::snapshot::{Instance, PointInTime, VersionedSpace};
@@ -10,8 +10,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::rows::RowRecord;
-use super::total::{Step, Total};
-use super::{Indexes, Merge, Selector, Tallies, number};
+use super::tally::deadline;
+use super::total::{Step, Total, document_count};
+use super::{Indexes, Merge, Replaced, Selector, Tallies};
 use crate::documents::read;
 use crate::documents::record::Record;
 use crate::documents::size::document_bytes;
@@ -46,6 +47,8 @@ pub struct Cursor {
     pub reply: wire::IndexScanReply,
     /// The latest deadline among the expired documents that were skipped, or 0.
     pub newest_deadline: u64,
+    /// The shard does not know how many documents the collection has.
+    pub needs_counter: bool,
 }
 
 impl Cursor {
@@ -84,7 +87,22 @@ impl Cursor {
             scan.index == 0 && scan.hashes.is_none() && scan.start.is_empty() && !scan.checks_coverage;
         let total =
             (counts_all && !ranges.iter().all(read::is_empty)).then(|| Box::new(Total::new(&scan, now_ms)));
-        Self { scan, now_ms, ranges, page, total, entries: 0, bytes: 0, reply, newest_deadline: 0 }
+        Self {
+            scan,
+            now_ms,
+            ranges,
+            page,
+            total,
+            entries: 0,
+            bytes: 0,
+            reply,
+            newest_deadline: 0,
+            needs_counter: false,
+        }
+    }
+
+    pub fn collection(&self) -> u32 {
+        self.scan.collection
     }
 
     /// Whether a replica with these indexes can answer.
@@ -103,7 +121,8 @@ impl Cursor {
         budget: usize,
     ) -> Result<bool, StoreError> {
         loop {
-            let is_complete = self.advance_with(view, indexes, &Tallies::default(), budget)?;
+            let is_complete =
+                self.advance_with(view, &Replaced::default(), indexes, &Tallies::default(), budget)?;
             // Without a watch, a total must be found before the view changes.
             if is_complete || self.total.is_none() {
                 return Ok(is_complete);
@@ -111,10 +130,12 @@ impl Cursor {
         }
     }
 
-    /// Like [`Self::advance`], with the counts that are known of `space`. Pass the same `watch` each time.
+    /// Like [`Self::advance`], with the counts that are known of `space`. Pass the same `watch` each time. What
+    /// it reads entry by entry, it reads at the moment of `replaced`.
     pub fn advance_in(
         &mut self,
         space: &VersionedSpace,
+        replaced: &Replaced,
         watch: &mut Watch,
         indexes: &Indexes,
         tallies: &Tallies,
@@ -129,7 +150,7 @@ impl Cursor {
                 _ => self.total = None,
             }
         }
-        let is_complete = self.advance_with(space, indexes, tallies, budget)?;
+        let is_complete = self.advance_with(space, replaced, indexes, tallies, budget)?;
         if !is_complete && self.total.is_some() {
             watch.0 = Some((space.instance(), space.begin_scan(REPLACED_BYTES_MAX)));
         }
@@ -139,6 +160,7 @@ impl Cursor {
     pub(super) fn advance_with<V: View + ?Sized>(
         &mut self,
         view: &V,
+        replaced: &Replaced,
         indexes: &Indexes,
         tallies: &Tallies,
         budget: usize,
@@ -166,6 +188,7 @@ impl Cursor {
                 }
                 Step::More => return Ok(false),
                 Step::Scan => self.total = None,
+                Step::Unknown => (self.total, self.needs_counter) = (None, !self.scan.size),
             }
         }
         let until = self.entries.saturating_add(budget);
@@ -175,13 +198,9 @@ impl Cursor {
                 (Bound::Included(from), Bound::Excluded(to))
                     if self.scan.index != 0 && self.scan.hashes.is_none() =>
                 {
-                    let counted = tallies.count(view, from.clone()..to.clone(), self.now_ms, budget)?;
-                    self.entries += counted.read;
-                    self.reply.count += counted.rows;
-                    self.newest_deadline = self.newest_deadline.max(counted.newest_deadline);
-                    counted.rest
+                    self.count_rows(view, replaced, tallies, from..to, budget)?
                 }
-                _ => self.read(view, range.clone(), until)?,
+                _ => self.read(&replaced.over(view), range.clone(), until)?,
             };
             self.ranges.extend(rest.map(|rest| (Bound::Included(rest), range.1)));
             if let Some((Bound::Included(next), _)) = self.ranges.last()
@@ -197,10 +216,43 @@ impl Cursor {
         Ok(self.ranges.is_empty())
     }
 
+    /// Counts the first rows of `range` as they are now, which `tallies` may know, and takes back what has changed since
+    /// the moment. Returns the key at which it has stopped.
+    fn count_rows<V: View + ?Sized>(
+        &mut self,
+        view: &V,
+        replaced: &Replaced,
+        tallies: &Tallies,
+        range: Range<&Bytes>,
+        budget: usize,
+    ) -> Result<Option<Bytes>, StoreError> {
+        let changed = replaced.first_in(range.clone(), budget.max(1).saturating_add(1));
+        let cut = changed.get(budget.max(1)).map(|(key, _)| key.clone());
+        let end = cut.as_ref().unwrap_or(range.end).clone();
+        let counted = tallies.count(view, range.start.clone()..end, self.now_ms, budget)?;
+        self.entries += counted.read;
+        self.reply.count += counted.rows;
+        self.newest_deadline = self.newest_deadline.max(counted.newest_deadline);
+        let rest = counted.rest.or(cut);
+        for (key, old) in changed.into_iter().filter(|(key, _)| rest.as_ref().is_none_or(|rest| key < rest)) {
+            self.entries += 1;
+            for (sign, row) in [(1, old), (-1, view.get(&key)?)] {
+                match row.map(deadline).transpose()? {
+                    Some(deadline) if deadline <= self.now_ms => {
+                        self.newest_deadline = self.newest_deadline.max(deadline);
+                    }
+                    Some(_) => self.reply.count = self.reply.count.saturating_add_signed(sign),
+                    None => {}
+                }
+            }
+        }
+        Ok(rest)
+    }
+
     /// Takes one step of comparing the rows in the scan's range with the documents of its collection, or without an
     /// index, of looking for documents with an id of their own.
     fn coverage<V: View + ?Sized>(
-        &self,
+        &mut self,
         view: &V,
         indexes: &Indexes,
         tallies: &Tallies,
@@ -211,8 +263,11 @@ impl Cursor {
             [(Bound::Included(from), Bound::Excluded(to))] if self.scan.index == 0 => {
                 tallies.whole.compare(view, from.clone()..to.clone(), 0, budget)
             }
-            [(Bound::Included(from), Bound::Excluded(to))] if indexes.is_built(collection, collection) => {
-                let documents = number(view.get(&keys::scoped(keys::COUNT, collection, &[]))?)?;
+            [(Bound::Included(from), Bound::Excluded(to))] => {
+                let Some(documents) = document_count(view, indexes, collection)? else {
+                    self.needs_counter = true;
+                    return Ok(Coverage::Incomplete);
+                };
                 tallies.whole.compare(view, from.clone()..to.clone(), documents, budget)
             }
             _ => Ok(Coverage::Incomplete),
@@ -242,7 +297,7 @@ impl Cursor {
             0 => RowRecord {
                 document_at: keys::SCOPE_BYTES as u32,
                 expires_ms: Record::decode(&value)?.expires_ms,
-                shared_bytes: 0,
+                ..RowRecord::default()
             },
             _ => RowRecord::decode(value.clone()).map_err(|error| damaged("index row", &error))?,
         };

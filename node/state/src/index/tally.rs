@@ -180,6 +180,6 @@ impl Stretch {
 }
 
 /// When a row expires.
-fn deadline(row: Bytes) -> Result<u64, StoreError> {
+pub(super) fn deadline(row: Bytes) -> Result<u64, StoreError> {
     Ok(RowRecord::decode(row).map_err(|error| damaged("index row", &error))?.expires_ms.unwrap_or(u64::MAX))
 }

@@ -28,8 +28,23 @@ const LOOKUP_COST_BYTES: u64 = 16 << 10;
 pub(super) enum Step {
     Found(u64),
     More,
-    /// No total is stored, or reading the documents costs less than the backlog has so far.
+    /// Reading the documents costs less than the backlog has so far.
     Scan,
+    /// No total is stored.
+    Unknown,
+}
+
+/// The documents of a collection, including expired ones, if the shard knows their number. A collection that had some
+/// before [`Feature::Counts`](borough_proto::cluster::format::Feature::Counts) needs a counter for that.
+pub(super) fn document_count<V: View + ?Sized>(
+    view: &V,
+    indexes: &Indexes,
+    collection: u32,
+) -> Result<Option<u64>, StoreError> {
+    if indexes.is_built(collection, collection) {
+        return number(view.get(&keys::scoped(keys::COUNT, collection, &[]))?).map(Some);
+    }
+    size::recorded_documents(view, collection)
 }
 
 #[derive(Debug)]
@@ -71,7 +86,7 @@ impl Total {
         view: &V,
         indexes: &Indexes,
     ) -> Result<Step, StoreError> {
-        let Some(stored) = self.stored(view, indexes)? else { return Ok(Step::Scan) };
+        let Some(stored) = self.stored(view, indexes)? else { return Ok(Step::Unknown) };
         let (_, end) = keys::numbered_until(keys::EXPIRY, self.now_ms);
         let (until, mut bytes) = (self.entries + CHUNK_ENTRIES, 0);
         for entry in view.scan((Bound::Included(self.next.clone()), end), false) {
@@ -119,10 +134,8 @@ impl Total {
     fn stored<V: View + ?Sized>(&self, view: &V, indexes: &Indexes) -> Result<Option<u64>, StoreError> {
         if self.is_size {
             size::recorded(view, self.collection, self.is_partition.then_some(self.prefix.as_ref()))
-        } else if indexes.is_built(self.collection, self.collection) {
-            number(view.get(&keys::scoped(keys::COUNT, self.collection, &[]))?).map(Some)
         } else {
-            Ok(None)
+            document_count(view, indexes, self.collection)
         }
     }
 

@@ -279,7 +279,9 @@ impl Seed {
             self.header.document_bytes += bytes;
             if record.flags & CLAIM == 0 {
                 self.header.documents += 1;
-                self.usage.entry(collection).or_default().bytes += bytes;
+                let usage = self.usage.entry(collection).or_default();
+                usage.bytes += bytes;
+                usage.documents += u64::from(self.header.has(Feature::Counts));
             }
         } else if key.first() == Some(&keys::CHANGE) {
             changes::count_seeded(&mut self.header, &mut self.usage, key, value);

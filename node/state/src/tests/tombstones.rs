@@ -11,7 +11,7 @@ use borough_proto::data::subscription::TYPES;
 use borough_proto::wire::subscription_task::Task;
 
 use super::*;
-use crate::index::{Cursor, Index, Indexes, Tallies, Watch};
+use crate::index::{Cursor, Index, Indexes, Replaced, Tallies, Watch};
 use crate::subscriptions::Queues;
 use crate::subscriptions::tests::peek_afresh;
 use crate::{Emptied, SweepLimits, document_key, page, sweep_due};
@@ -215,7 +215,9 @@ fn sizes_and_counts_subtract_a_long_backlog_that_changes_meanwhile() {
     replica.engine.scanned_value_bytes.store(0, Ordering::Relaxed);
     for chunk in 0.. {
         let [is_counted, is_measured] = readers.each_mut().map(|(cursor, watch)| {
-            cursor.advance_in(&replica.space, watch, &indexes, &Tallies::default(), 10).unwrap()
+            cursor
+                .advance_in(&replica.space, &Replaced::default(), watch, &indexes, &Tallies::default(), 10)
+                .unwrap()
         });
         assert_eq!(is_counted, is_measured);
         if is_counted {
@@ -247,8 +249,18 @@ fn a_size_reads_large_expired_documents_in_several_chunks() {
     let indexes = Indexes::load(&replica.space).unwrap();
     let scan = wire::IndexScan { collection: 1, size: true, ..Default::default() };
     let (mut cursor, mut watch) = (Cursor::new(scan, replica.now_ms + 10), Watch::default());
-    let mut advance =
-        || cursor.advance_in(&replica.space, &mut watch, &indexes, &Tallies::default(), usize::MAX).unwrap();
+    let mut advance = || {
+        cursor
+            .advance_in(
+                &replica.space,
+                &Replaced::default(),
+                &mut watch,
+                &indexes,
+                &Tallies::default(),
+                usize::MAX,
+            )
+            .unwrap()
+    };
     assert_eq!([advance(), advance()], [false, true]);
     assert_eq!(cursor.reply.count, 0);
 }

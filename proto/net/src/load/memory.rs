@@ -11,7 +11,7 @@
 //! A route needs no code for this. The router runs each request within an [`Allowance`], and the forwarder takes the
 //! credit of every call from it.
 
-use borough_proto::limits::{DOCUMENT_BYTES_MAX, PAGE_BYTES_MAX};
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, GROUPS_REPLY_BYTES_MAX, PAGE_BYTES_MAX};
 use borough_proto::wire;
 use borough_proto::wire::data_request::Op;
 use borough_proto::wire::op::Action;
@@ -78,7 +78,9 @@ pub fn decoded_bytes(request: &wire::DataRequest) -> usize {
 pub fn expected_of_query(scan: &wire::IndexScan) -> usize {
     match &scan.select {
         _ if scan.count => 0,
-        Some(select) if select.aggregate.is_some() => PAGE_EXCESS_BYTES,
+        Some(select) if select.aggregate.is_some() => {
+            page_bytes(scan.limit_bytes).clamp(PAGE_EXCESS_BYTES, GROUPS_REPLY_BYTES_MAX)
+        }
         Some(_) | None => page_bytes(scan.limit_bytes) + PAGE_EXCESS_BYTES,
     }
 }

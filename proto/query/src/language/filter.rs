@@ -56,6 +56,17 @@ pub struct Order {
 /// # Errors
 /// Gives the position of a syntax error, or the limit that is exceeded.
 pub fn parse_order(order_by: &str) -> Result<Vec<Order>, Invalid> {
+    parse_order_of(order_by, path::validate_single)
+}
+
+/// [`parse_order`] for the fields that `validate` accepts.
+///
+/// # Errors
+/// Also those of `validate`.
+pub fn parse_order_of(
+    order_by: &str,
+    validate: impl Fn(&str, &str) -> Result<(), Invalid>,
+) -> Result<Vec<Order>, Invalid> {
     let (mut parser, mut order) = (Parser::bounded("orderBy", order_by, FILTER_BYTES_MAX)?, Vec::new());
     while !parser.rest.is_empty() {
         if !order.is_empty() && !parser.skip(",") {
@@ -63,7 +74,7 @@ pub fn parse_order(order_by: &str) -> Result<Vec<Order>, Invalid> {
         }
         let written = parser.field()?.into_owned();
         let field = canonical(Cow::Borrowed(&written)).into_owned();
-        path::validate_single(&field, "orderBy")?;
+        validate(&field, "orderBy")?;
         order.push(Order { field, written, descending: !parser.keyword("asc") && parser.keyword("desc") });
     }
     within("orderBy", order.len(), INDEX_FIELDS_MAX, "fields")?;

@@ -1,7 +1,12 @@
 //! Checks and plans `:aggregate`. It finds its documents as a query without an order does.
 
+mod elements;
+mod field;
 mod groups;
+mod partial;
+mod ranking;
 mod sum;
+mod table;
 #[cfg(test)]
 mod tests;
 
@@ -10,16 +15,19 @@ use std::collections::BTreeMap;
 use serde_json::value::RawValue;
 
 pub use self::groups::Groups;
+pub use self::ranking::Ranking;
 
 use borough_proto::ClusterMap;
+use borough_proto::cluster::format::{self, Feature};
 use borough_proto::health::diagnostics::QueryShape;
-use borough_proto::limits::{AGGREGATE_NAME_BYTES_MAX, AGGREGATE_SELECT_MAX, GROUP_FIELDS_MAX};
+use borough_proto::limits::{AGGREGATE_NAME_BYTES_MAX, AGGREGATE_SELECT_MAX, GROUP_FIELDS_MAX, GROUPS_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{AggregateItem, AggregateRequest, Aggregation, QueryRequest};
 use borough_proto::wire::{self, MeasureKind};
 
+use self::partial::Partial;
 use crate::Invalid;
-use crate::language::filter::{list_within, within};
+use crate::language::filter::{list_within, parse_order_of, within};
 use crate::language::path;
 use crate::planner::search::{Search, Selection};
 
@@ -32,6 +40,17 @@ pub struct Aggregate {
     /// What nodes compute, each only once, with its path.
     measures: Vec<(MeasureKind, String)>,
     outputs: Vec<(String, Output)>,
+    /// Each with whether it descends.
+    order: Vec<(Column, bool)>,
+    limit: Option<usize>,
+}
+
+/// What groups can be ordered by.
+#[derive(Debug, Clone, Copy)]
+enum Column {
+    Value(Output),
+    /// A position in `groupBy`.
+    Field(usize),
 }
 
 /// Where an entry of `select` gets its value. The numbers are positions among the measures.
@@ -50,17 +69,48 @@ pub struct AggregatePlan {
     pub request: wire::Aggregate,
     group_by: Vec<String>,
     outputs: Vec<(String, Output)>,
+    order: Vec<(Column, bool)>,
+    /// The most groups to return. Without it, all must fit into the result.
+    pub limit: Option<usize>,
 }
 
 impl Aggregate {
     /// # Errors
     /// `bad-parameter`, naming the member.
     pub fn new(request: AggregateRequest) -> Result<Self, Problem> {
-        let AggregateRequest { filter, start, end, group_by, select, scan, strict } = request;
+        let AggregateRequest { filter, start, end, group_by, select, order_by, limit, scan, strict } =
+            request;
         let search = Search::new(QueryRequest { filter, start, end, scan, strict, ..Default::default() })?;
-        let mut aggregate = Self { search, group_by, measures: Vec::new(), outputs: Vec::new() };
-        aggregate.select(select).map_err(|invalid| Problem::invalid(ProblemType::BadParameter, invalid))?;
+        let limit = limit.map(|limit| limit as usize);
+        let mut aggregate =
+            Self { search, group_by, measures: Vec::new(), outputs: Vec::new(), order: Vec::new(), limit };
+        let checked = aggregate.select(select).and_then(|()| aggregate.order(&order_by.unwrap_or_default()));
+        checked.map_err(|invalid| Problem::invalid(ProblemType::BadParameter, invalid))?;
         Ok(aggregate)
+    }
+
+    /// As in SQL, a name in `select` comes before a field of the same name.
+    fn order(&mut self, order_by: &str) -> Result<(), Invalid> {
+        if self.limit.is_some_and(|limit| !(1..=GROUPS_MAX).contains(&limit)) {
+            return Err(
+                Invalid::new("limit", format!("must be a number from 1 to {GROUPS_MAX}")).limit(GROUPS_MAX)
+            );
+        }
+        for key in parse_order_of(order_by, path::validate)? {
+            let output = self.outputs.iter().find(|(name, _)| *name == key.written);
+            let field = self.group_by.iter().position(|field| path::canonical(field) == key.field);
+            let column = output.map(|&(_, output)| Column::Value(output)).or(field.map(Column::Field));
+            let column = column.ok_or_else(|| {
+                let names: Vec<_> = self.outputs.iter().map(|(name, _)| name).chain(&self.group_by).collect();
+                let detail = format!(
+                    "{:?} is neither a name in select nor a field of groupBy; use one of {names:?}",
+                    key.written
+                );
+                Invalid::new("orderBy", detail)
+            })?;
+            self.order.push((column, key.descending));
+        }
+        Ok(())
     }
 
     fn select(&mut self, select: BTreeMap<String, Aggregation>) -> Result<(), Invalid> {
@@ -105,7 +155,7 @@ impl Aggregate {
 
     /// Returns its position.
     fn measure(&mut self, kind: MeasureKind, field: &str, member: &str) -> Result<usize, Invalid> {
-        path::validate_single(field, member)?;
+        path::validate(field, member)?;
         let used = if kind == MeasureKind::Sum { wire::PathUse::Sum } else { wire::PathUse::AnyValue };
         self.search.check(field, member, used);
         let measure = (kind, field.to_owned());
@@ -116,17 +166,22 @@ impl Aggregate {
     }
 
     /// # Errors
-    /// Those of [`Search::plan`].
+    /// Those of [`Search::plan`], and `outdated-node`.
     pub fn plan(
         &self,
         map: &ClusterMap,
         collection: &wire::CollectionInfo,
         partition: Option<&str>,
     ) -> Result<AggregatePlan, Problem> {
+        if self.measures.iter().any(|(_, field)| path::has_each(field)) {
+            format::check_nodes_for(map.wire(), Feature::ElementMeasures.format()).map_err(|detail| {
+                Problem::new(ProblemType::OutdatedNode, format!("select has a path with [], but {detail}"))
+            })?;
+        }
         let key = |field: &str| self.search.sort_key(map, collection, partition, &path::canonical(field));
-        let group = |field: &str| {
+        let compared = |field: &str| {
             let mut own = key(field);
-            // An index on `tags` decides how a filter compares the elements, so `.tags[]` must group them alike.
+            // An index on `tags` decides how a filter compares the elements, so `.tags[]` must compare them alike.
             if let Some(array) = field.strip_suffix("[]").filter(|_| path::is_extended(field)).map(key) {
                 own.ignore_case |= array.ignore_case;
                 own.folds_unicode |= array.folds_unicode;
@@ -137,15 +192,17 @@ impl Aggregate {
         let measures = self
             .measures
             .iter()
-            .map(|(kind, field)| wire::Measure { kind: (*kind).into(), field: Some(key(field)) });
+            .map(|(kind, field)| wire::Measure { kind: (*kind).into(), field: Some(compared(field)) });
         Ok(AggregatePlan {
             selection: self.search.plan(map, collection, partition)?,
             request: wire::Aggregate {
-                group_by: self.group_by.iter().map(|field| group(field)).collect(),
+                group_by: self.group_by.iter().map(|field| compared(field)).collect(),
                 measures: measures.collect(),
             },
             group_by: self.group_by.clone(),
             outputs: self.outputs.clone(),
+            order: self.order.clone(),
+            limit: self.limit,
         })
     }
 
@@ -156,11 +213,13 @@ impl Aggregate {
 }
 
 impl AggregatePlan {
-    /// Explains each `min` and `max` that has found a number in a string, where "9.50" comes after "100.00".
-    pub fn numbers_as_text(&self, groups: &[wire::AggregateGroup]) -> Vec<Invalid> {
+    /// Explains each `min` and `max` whose first value in the `result` is a number in a string, where "9.50" comes after "100.00".
+    pub fn numbers_as_text(&self, groups: &Groups, result: &[usize]) -> Vec<Invalid> {
         let explain = |(name, output): &(String, Output)| {
             let Output::Extreme(at) = *output else { return None };
-            let text = groups.first()?.values.get(at)?.json.strip_prefix('"')?.strip_suffix('"')?;
+            let extreme =
+                result.iter().find_map(|&group| groups.table().values(group).get(at)?.as_extreme())?;
+            let text = extreme.json.strip_prefix('"')?.strip_suffix('"')?;
             serde_json::from_str::<serde_json::Number>(text).ok()?;
             let path = &self.request.measures.get(at)?.field.as_ref().filter(|field| !field.by_id)?.path;
             let detail = format!(
@@ -172,12 +231,14 @@ impl AggregatePlan {
     }
 
     /// The result for a group that holds all of its documents.
-    pub fn item(&self, group: wire::AggregateGroup) -> AggregateItem {
+    pub fn item(&self, groups: &Groups, group: usize) -> AggregateItem {
+        let (table, partials) = (groups.table(), groups.table().values(group));
+        let sum = |at: usize| partials.get(at).and_then(Partial::as_sum);
         let value = |output: Output| match output {
-            Output::Count => Some(group.count.to_string()),
-            Output::Sum(at) => sum::total(group.values.get(at)?),
-            Output::Mean(at) => sum::mean(group.values.get(at)?),
-            Output::Extreme(at) => Some(group.values.get(at)?.json.clone()),
+            Output::Count => Some(table.documents(group).to_string()),
+            Output::Sum(at) => Some(sum(at)?.total()?.to_string()),
+            Output::Mean(at) => Some(sum(at)?.mean()?.to_string()),
+            Output::Extreme(at) => Some(String::from(&*partials.get(at)?.as_extreme()?.json)),
         };
         let raw = |json: Option<String>| {
             json.and_then(|json| RawValue::from_string(json).ok())
@@ -186,11 +247,11 @@ impl AggregatePlan {
         let values = self.outputs.iter().map(|(name, output)| (name.clone(), raw(value(*output)))).collect();
         let skipped = self.outputs.iter().filter_map(|(name, output)| {
             let (Output::Sum(at) | Output::Mean(at)) = *output else { return None };
-            let count = group.values.get(at)?.skipped;
-            (count != Some(0)).then(|| (name.clone(), count))
+            let count = sum(at)?.skipped;
+            (count > 0).then(|| (name.clone(), Some(count)))
         });
-        let skipped = skipped.collect();
-        let fields = self.group_by.iter().cloned().zip(group.fields.into_iter().map(|json| raw(Some(json))));
-        AggregateItem { group: fields.collect(), values, skipped }
+        let fields =
+            self.group_by.iter().cloned().zip(table.fields(group).map(|json| raw(Some(json.to_owned()))));
+        AggregateItem { group: fields.collect(), values, skipped: skipped.collect() }
     }
 }

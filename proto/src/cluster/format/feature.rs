@@ -29,6 +29,8 @@ pub enum Feature {
     NamedCulprits,
     /// A cascade deletes no document whose array also names a target that stays.
     SharedReferrers,
+    /// An aggregate can add up and compare the values at a path with `[]`.
+    ElementMeasures,
     /// A large prepare stores each of its documents under a key of its own.
     SeparateIntents,
     /// A unit can have a filter, which apply tests on the documents that have changed since they were found.
@@ -52,6 +54,8 @@ pub enum Feature {
     ConfirmedChanges,
     /// Shards keep the sizes of collections and partitions.
     Sizes,
+    /// A shard counts the documents of a collection from the first one on.
+    Counts,
     /// Limits on the size of a collection or a partition.
     Quotas,
     /// Conditions that every document of a collection must meet.
@@ -272,6 +276,8 @@ impl Feature {
             | Self::OwnClaims
             | Self::RecordedRestores
             | Self::UnicodeFolding
+            | Self::ElementMeasures
+            | Self::Counts
             | Self::WordFields
             | Self::CheckedJobTimes
             | Self::UndoneKeys

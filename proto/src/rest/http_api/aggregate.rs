@@ -27,9 +27,18 @@ pub struct AggregateRequest {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[cfg_attr(feature = "openapi", schema(max_items = 8))]
     pub group_by: Vec<String>,
-    /// Up to 16 values to compute for each group, under names of your choice.
+    /// Up to 16 values to compute for each group, under names of your choice. A path with `[]`, as in
+    /// `.lines[].qty`, stands for all elements. If `groupBy` goes through the same array, each belongs to its own group.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub select: BTreeMap<String, Aggregation>,
+    /// Names in `select` and fields of `groupBy`, as in `sold desc, sku`. Groups that tie are in ascending order.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, max_length = 65536))]
+    pub order_by: Option<String>,
+    /// Returns only the first groups. There may then be more groups than a result can hold.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false, minimum = 1, maximum = 10000))]
+    pub limit: Option<u32>,
     /// As in `:query`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
@@ -123,7 +132,7 @@ impl Aggregation {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AggregateReply {
-    /// All groups, in ascending order.
+    /// The groups, in the order of `orderBy`, or else ascending.
     pub items: Vec<AggregateItem>,
     /// Likely mistakes in the request, each with the right spelling.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

@@ -3,6 +3,8 @@
 use anyhow::Result;
 use borough_client::{Json, Search};
 use borough_proto::rest::http_api::AggregateReply;
+use borough_query::language::filter::{Order, parse_order_of};
+use borough_query::language::path;
 use borough_transfer::export::one_line;
 
 use crate::cli::AggregateArgs;
@@ -21,7 +23,15 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
     let search = search.sort_keys(sort_keys(args.start.clone(), args.end.clone()));
     let search =
         search.deadline(count_deadline(&args.target)).filter(args.filter.as_deref().unwrap_or_default());
-    let search = if args.scan { search.scan() } else { search };
+    let mut search = if args.scan { search.scan() } else { search };
+    for Order { written, descending, .. } in
+        parse_order_of(args.order_by.as_deref().unwrap_or_default(), path::validate)?
+    {
+        search = if descending { search.order_by_descending(&written) } else { search.order_by(&written) };
+    }
+    if let Some(limit) = args.limit {
+        search = search.group_limit(limit);
+    }
     let group_by: Vec<_> = args.group_by.iter().map(String::as_str).collect();
     let select: Vec<_> = args.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
     let AggregateReply { items, warnings, .. } = search.aggregate_with_warnings(&group_by, &select).await?;

@@ -34,6 +34,8 @@ pub async fn run(client: &Client, way: &str) -> Result<()> {
     let select = [("n", Aggregation::sum("n")), ("t", Aggregation::avg("text"))];
     let expected = json!([{"group": {}, "values": {"n": 3, "t": null}, "skipped": {"t": 3}}]);
     check_eq!(serde_json::to_value(all.clone().aggregate(&[], &select).await?)?, expected);
+    let last = all.clone().order_by_descending("n").group_limit(1).aggregate(&["n"], &[]).await?;
+    check_eq!(serde_json::to_value(last)?, json!([{"group": {"n": 2}, "values": {}}]));
     let amounts = [("sum", Aggregation::sum("id"))];
     let refused = all.clone().aggregate(&[], &amounts).await.err().context("text was summed")?;
     ensure!(refused.to_string().contains("id IS NUMBER"), "{refused}");

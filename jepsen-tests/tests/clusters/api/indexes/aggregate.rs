@@ -58,8 +58,32 @@ pub async fn run(http: &Http) -> Result<()> {
     let printed =
         borough(http, "aggregate articles --filter id=\"3\" --select count --select t=min:time", "", 0);
     check_eq!(printed.await?.out, "{\"group\":{},\"values\":{\"count\":1,\"t\":21}}\n");
+    best_products(http).await?;
     in_partition(http).await?;
     limits_and_shapes(http).await
+}
+
+/// The best product of the collection is not the best of most shards.
+async fn best_products(http: &Http) -> Result<()> {
+    http.create_collection("baskets", &json!({})).await?;
+    let basket = |n: u64| json!({"lines": [{"sku": "all", "qty": 1}, {"sku": n, "qty": n}]});
+    load(http, "baskets", (0..40).map(basket)).await?;
+    let command =
+        "aggregate baskets --group-by .lines[].sku --select sold=sum:.lines[].qty --limit 2 --order-by";
+    let group = |sku: &str, sold: u64| {
+        format!("{{\"group\":{{\".lines[].sku\":{sku}}},\"values\":{{\"sold\":{sold}}}}}\n")
+    };
+    for order in ["sold", ".lines[].sku"] {
+        check_eq!(
+            borough(http, &format!("{command} {order}"), "", 0).await?.out,
+            group("0", 0) + &group("1", 1)
+        );
+    }
+    let select = json!({"sold": {"sum": ".lines[].qty"}});
+    let body = json!({"groupBy": [".lines[].sku"], "select": select, "orderBy": "sold desc", "limit": 2});
+    let best = |sku: Value, sold: u64| json!({"group": {".lines[].sku": sku}, "values": {"sold": sold}});
+    check_eq!(items(http, "baskets", &body).await?, json!([best(json!("all"), 40), best(json!(39), 39)]));
+    Ok(())
 }
 
 async fn in_partition(http: &Http) -> Result<()> {
@@ -97,6 +121,8 @@ async fn limits_and_shapes(http: &Http) -> Result<()> {
     check_eq!(groups.as_array().map(Vec::len), Some(GROUPS_MAX));
     check_eq!(groups[GROUPS_MAX - 1]["group"], json!({"n": GROUPS_MAX}));
     http.post("/v1/ticks:aggregate", &from(0)).refused(ProblemType::QueryTooCostly).await?;
+    let last = json!({"groupBy": ["n"], "orderBy": "n desc", "limit": 1});
+    check_eq!(items(http, "ticks", &last).await?, json!([{"group": {"n": GROUPS_MAX}, "values": {}}]));
     let private = json!({"filter": r#".seen["ada"] = "secret""#, "scan": true});
     http.post("/v1/ticks:query", &private).expect(200).await?;
 

@@ -1,6 +1,6 @@
 //! Sizes against the documents over random logs, and quotas where they meet transactions, expiry and older data.
 
-use borough_proto::cluster::format::{V3, V4};
+use borough_proto::cluster::format::{Feature, V3, V4};
 use borough_proto::wire::OpStatus::{
     Aborted, Blocked, CollectionFull, Created, Deleted, Merged, PartitionFull, Replaced,
 };
@@ -8,7 +8,7 @@ use borough_proto::wire::step::Kind;
 use proptest::prelude::*;
 
 use super::*;
-use crate::documents::size::{Sizes, recorded};
+use crate::documents::size::{Sizes, recorded, recorded_documents};
 use crate::index::{Cursor, Indexes};
 use crate::maintenance::leftovers::has_deleted_key;
 use crate::tests::{
@@ -95,6 +95,28 @@ fn check_sizes(shard: &Shard) {
             assert_eq!(size(shard, collection, Some(id), now_ms), expected, "{collection}/{id}");
         }
     }
+}
+
+#[test]
+fn a_collection_is_counted_from_its_first_document() {
+    let shard = &mut Shard::default();
+    let write = |shard: &mut Shard, feature: Feature, ops: Vec<wire::Op>| {
+        shard.apply(wire::Command { format: feature.format(), ..command(1, vec![unit(ops)]) });
+        [1, POSTS].map(|collection| recorded_documents(&shard.view, collection).unwrap())
+    };
+    assert_eq!(write(shard, Feature::Sizes, vec![put("old", "{}")]), [None, Some(0)]);
+    assert_eq!(
+        write(shard, Feature::Counts, vec![put("new", "{}"), item("a", 20), item("b", 20)]),
+        [None, Some(2)]
+    );
+    assert_eq!(write(shard, Feature::Counts, vec![item("a", 30), of("b", delete("u"))]), [None, Some(1)]);
+    let aborted = vec![item("c", 20), merge("absent", "{}")];
+    assert_eq!(write(shard, Feature::Counts, aborted), [None, Some(1)]);
+    // An older collection is counted once it has been empty.
+    assert_eq!(
+        write(shard, Feature::Counts, vec![delete("old"), delete("new"), put("a", "{}")]),
+        [Some(1), Some(1)]
+    );
 }
 
 #[test]

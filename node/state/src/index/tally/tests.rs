@@ -5,7 +5,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::index::{Cursor, Indexes};
+use crate::index::{Cursor, Index, Indexes, Replaced};
 use crate::keys;
 use crate::tests::MemoryView;
 
@@ -15,6 +15,7 @@ const INDEX: u32 = 2;
 struct Fixture {
     view: MemoryView,
     tallies: Tallies,
+    replaced: Replaced,
     /// The deadline of each row.
     model: BTreeMap<u32, Option<u64>>,
 }
@@ -31,6 +32,9 @@ impl Fixture {
     fn write(&self, number: u32, value: Option<Bytes>) {
         let batch = Batch { changes: vec![(key(number), value)] };
         self.tallies.before_batch(&self.view, &batch);
+        if self.replaced.wants(&key(number)) {
+            self.replaced.save(key(number), self.view.get(&key(number)).unwrap());
+        }
         self.view.write(batch);
     }
 
@@ -82,19 +86,24 @@ fn a_count_reads_only_its_edges_and_the_stretches_with_expired_rows() {
 
 #[test]
 fn counts_of_several_ranges_stay_exact_while_rows_change_and_expire() {
+    let mut indexes = Indexes::default();
+    indexes.insert(Index { info: wire::IndexInfo { id: INDEX, ..Default::default() }, ..Index::default() });
     for seed in 0..5 {
         println!("seed {seed}");
         let (mut fixture, mut random) = (Fixture::default(), StdRng::seed_from_u64(seed));
         (0..1000).for_each(|number| fixture.put(number, None));
         for now_ms in 0..200_u64 {
-            for _ in 0..random.random_range(0..8_u8) {
-                let number = random.random_range(0..1000_u32);
-                match random.random_range(0..8_u8) {
-                    0 => fixture.put(number, Some(now_ms + random.random_range(1..50_u64))),
-                    1..4 => fixture.remove(number),
-                    _ => fixture.put(number, None),
+            let change = |fixture: &mut Fixture, random: &mut StdRng| {
+                for _ in 0..random.random_range(0..8_u8) {
+                    let number = random.random_range(0..1000_u32);
+                    match random.random_range(0..8_u8) {
+                        0 => fixture.put(number, Some(now_ms + random.random_range(0..50_u64))),
+                        1..4 => fixture.remove(number),
+                        _ => fixture.put(number, None),
+                    }
                 }
-            }
+            };
+            change(&mut fixture, &mut random);
             let mut bounds: [u32; 4] = std::array::from_fn(|_| random.random_range(0..50_u32) * 20);
             bounds.sort_unstable();
             let ranges = [bounds[0]..bounds[1], bounds[2]..bounds[3]];
@@ -108,9 +117,20 @@ fn counts_of_several_ranges_stay_exact_while_rows_change_and_expire() {
                 ranges: ranges.iter().map(on_wire).collect(),
                 ..Default::default()
             };
-            let mut cursor = Cursor::new(scan, now_ms);
-            while !cursor.advance_with(&fixture.view, &Indexes::default(), &fixture.tallies, 40).unwrap() {}
             let expected: u64 = ranges.into_iter().map(|range| fixture.expected(range, now_ms)).sum();
+            fixture.replaced = Replaced::new(&scan, std::sync::Arc::new(indexes.clone()), true);
+            // A small budget also ends chunks at the rows that have changed.
+            let (mut cursor, budget) =
+                (Cursor::new(scan, now_ms), if now_ms.is_multiple_of(10) { 2 } else { 40 });
+            while !cursor
+                .advance_with(&fixture.view, &fixture.replaced, &indexes, &fixture.tallies, budget)
+                .unwrap()
+            {
+                // Every other count is outdated by the time that it ends.
+                if now_ms.is_multiple_of(2) {
+                    change(&mut fixture, &mut random);
+                }
+            }
             assert_eq!(cursor.reply.count, expected, "{bounds:?} at {now_ms}");
         }
     }

@@ -11,6 +11,7 @@ use crate::index::value::Value;
 
 const LIMB_DIGITS: i32 = 9;
 const LIMB: i128 = 1_000_000_000;
+const FIRST_NEAR_LIMB: i32 = -2;
 /// What people write between and around the digits of an amount.
 const DECORATIONS: &str = ".,_'$€£¥%";
 /// So many other characters decide whether a string is a number.
@@ -27,66 +28,116 @@ pub(super) fn is_number_as_text(json: &str) -> bool {
     bare.contains(|letter: char| letter.is_ascii_digit()) && bare.parse::<f64>().is_ok()
 }
 
-/// Adds a JSON number. `None` if it has a digit beyond [`SUM_PLACES_MAX`].
-pub(super) fn add(sum: &mut PartialValue, number: &str) -> Option<()> {
-    let (sign, text) = number.strip_prefix('-').map_or((1, number), |rest| (-1, rest));
-    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
-    let whole = i64::try_from(mantissa.find('.').unwrap_or(mantissa.len())).ok()?;
-    let exponent = exponent.parse::<i32>().ok();
-    let digits = (1_i64..).zip(mantissa.bytes().filter(u8::is_ascii_digit));
-    for (position, digit) in digits.filter(|&(_, digit)| digit != b'0') {
-        let place = i32::try_from(i64::from(exponent?) + whole - position).ok();
-        let place = place.filter(|place| (-SUM_PLACES_MAX..SUM_PLACES_MAX).contains(place))?;
-        let scale = 10_i64.pow(place.rem_euclid(LIMB_DIGITS).unsigned_abs());
-        add_limb(sum, place.div_euclid(LIMB_DIGITS), sign * i64::from(digit - b'0') * scale);
+/// Some numbers, added up.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Sum {
+    terms: u64,
+    /// The values that were neither numbers nor null.
+    pub skipped: u64,
+    /// The limbs from [`FIRST_NEAR_LIMB`] on, which are all that most sums have.
+    near: [i64; 4],
+    /// The others, each after its place.
+    far: Box<[(i32, i64)]>,
+}
+
+impl Sum {
+    /// Adds a JSON number. `None` if it has a digit beyond [`SUM_PLACES_MAX`].
+    pub fn add(&mut self, number: &str) -> Option<()> {
+        self.terms += 1;
+        if let Ok(small) = number.parse::<i32>()
+            && i128::from(small).abs() < LIMB
+        {
+            self.add_limb(0, small.into());
+            return Some(());
+        }
+        let (sign, text) = number.strip_prefix('-').map_or((1, number), |rest| (-1, rest));
+        let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
+        let whole = i64::try_from(mantissa.find('.').unwrap_or(mantissa.len())).ok()?;
+        let exponent = exponent.parse::<i32>().ok();
+        let digits = (1_i64..).zip(mantissa.bytes().filter(u8::is_ascii_digit));
+        for (position, digit) in digits.filter(|&(_, digit)| digit != b'0') {
+            let place = i32::try_from(i64::from(exponent?) + whole - position).ok();
+            let place = place.filter(|place| (-SUM_PLACES_MAX..SUM_PLACES_MAX).contains(place))?;
+            let scale = 10_i64.pow(place.rem_euclid(LIMB_DIGITS).unsigned_abs());
+            self.add_limb(place.div_euclid(LIMB_DIGITS), sign * i64::from(digit - b'0') * scale);
+        }
+        Some(())
     }
-    sum.terms += 1;
-    Some(())
-}
 
-pub(super) fn merge(sum: &mut PartialValue, other: &PartialValue) {
-    sum.terms = sum.terms.saturating_add(other.terms);
-    sum.skipped = sum.skipped.zip(other.skipped).map(|(ours, theirs)| ours.saturating_add(theirs));
-    other.limbs.iter().for_each(|(&at, &value)| add_limb(sum, at, value));
-}
-
-/// A limb has room for nine billion terms, far more than a request can read before its deadline.
-fn add_limb(sum: &mut PartialValue, at: i32, value: i64) {
-    let limb = sum.limbs.entry(at).or_default();
-    *limb = limb.saturating_add(value);
-}
-
-/// The sum as JSON. `None` without terms.
-pub(super) fn total(sum: &PartialValue) -> Option<String> {
-    Digits::of(sum)?.json()
-}
-
-/// The mean as JSON, rounded half away from zero to as many digits as an index holds. `None` without terms.
-pub(super) fn mean(sum: &PartialValue) -> Option<String> {
-    let mut total = Digits::of(sum)?;
-    if total.digits.iter().all(|&digit| digit == 0) {
-        return total.json();
+    pub fn merge(&mut self, other: &Self) {
+        self.terms = self.terms.saturating_add(other.terms);
+        self.skipped = self.skipped.saturating_add(other.skipped);
+        other.limbs().for_each(|(at, value)| self.add_limb(at, value));
     }
-    // The leading zero takes the carry of the rounding.
-    let (mut quotient, mut rest, mut significant) = (vec![0_u8], 0_u128, 0);
-    let mut dividend = total.digits.iter().copied();
-    while significant <= NUMBER_DIGITS_MAX {
-        rest = rest * 10 + u128::from(dividend.next().unwrap_or(0));
-        let digit = u8::try_from(rest / u128::from(sum.terms)).ok()?;
-        rest %= u128::from(sum.terms);
-        significant += usize::from(significant > 0 || digit > 0);
-        quotient.push(digit);
-    }
-    if quotient.pop() >= Some(5) {
-        for digit in quotient.iter_mut().rev() {
-            *digit = (*digit + 1) % 10;
-            if *digit != 0 {
-                break;
-            }
+
+    /// A limb has room for nine billion terms, far more than a request can read before its deadline.
+    fn add_limb(&mut self, at: i32, value: i64) {
+        let near =
+            usize::try_from(at.saturating_sub(FIRST_NEAR_LIMB)).ok().and_then(|at| self.near.get_mut(at));
+        match near.or_else(|| self.far.iter_mut().find(|(own, _)| *own == at).map(|(_, limb)| limb)) {
+            Some(limb) => *limb = limb.saturating_add(value),
+            None => self.far = self.far.iter().copied().chain([(at, value)]).collect(),
         }
     }
-    (total.digits, total.point) = (quotient, total.point + 1);
-    total.json()
+
+    /// Those that are not 0, each after its place.
+    fn limbs(&self) -> impl Iterator<Item = (i32, i64)> {
+        (FIRST_NEAR_LIMB..).zip(self.near).chain(self.far.iter().copied()).filter(|&(_, limb)| limb != 0)
+    }
+
+    pub fn allocated_bytes(&self) -> usize {
+        size_of_val(&*self.far)
+    }
+
+    /// `None` without terms.
+    pub fn total(&self) -> Option<Decimal> {
+        Digits::of(self)?.decimal()
+    }
+
+    /// Rounded half away from zero to as many digits as an index holds. `None` without terms.
+    pub fn mean(&self) -> Option<Decimal> {
+        let mut total = Digits::of(self)?;
+        if total.digits.iter().all(|&digit| digit == 0) {
+            return total.decimal();
+        }
+        // The leading zero takes the carry of the rounding.
+        let (mut quotient, mut rest, mut significant) = (vec![0_u8], 0_u128, 0);
+        let mut dividend = total.digits.iter().copied();
+        while significant <= NUMBER_DIGITS_MAX {
+            rest = rest * 10 + u128::from(dividend.next().unwrap_or(0));
+            let digit = u8::try_from(rest / u128::from(self.terms)).ok()?;
+            rest %= u128::from(self.terms);
+            significant += usize::from(significant > 0 || digit > 0);
+            quotient.push(digit);
+        }
+        if quotient.pop() >= Some(5) {
+            for digit in quotient.iter_mut().rev() {
+                *digit = (*digit + 1) % 10;
+                if *digit != 0 {
+                    break;
+                }
+            }
+        }
+        (total.digits, total.point) = (quotient, total.point + 1);
+        total.decimal()
+    }
+}
+
+impl From<&PartialValue> for Sum {
+    fn from(value: &PartialValue) -> Self {
+        let mut sum = Self { terms: value.terms, skipped: value.skipped.unwrap_or(0), ..Self::default() };
+        let limbs = value.limbs.range(-SUM_PLACES_MAX..=SUM_PLACES_MAX);
+        limbs.for_each(|(&at, &limb)| sum.add_limb(at, limb));
+        sum
+    }
+}
+
+impl From<&Sum> for PartialValue {
+    fn from(sum: &Sum) -> Self {
+        let mut value = Self { terms: sum.terms, skipped: Some(sum.skipped), ..Self::default() };
+        value.limbs.extend(sum.limbs());
+        value
+    }
 }
 
 /// The number `0.DIGITS × 10^point`.
@@ -97,17 +148,17 @@ struct Digits {
 }
 
 impl Digits {
-    fn of(sum: &PartialValue) -> Option<Self> {
+    fn of(sum: &Sum) -> Option<Self> {
         if sum.terms == 0 {
             return None;
         }
-        let bounded = |at: Option<&i32>| at.map_or(0, |&at| at.clamp(-SUM_PLACES_MAX, SUM_PLACES_MAX));
+        let places = || sum.limbs().map(|(at, _)| at);
         // Two more limbs take all carries, so that only a negative number leaves one.
-        let (first, last) = (bounded(sum.limbs.keys().next()), bounded(sum.limbs.keys().next_back()) + 2);
+        let (first, last) = (places().min().unwrap_or(0), places().max().unwrap_or(0) + 2);
         [false, true].into_iter().find_map(|negative| {
-            let (mut digits, mut carry) = (Vec::new(), 0_i128);
+            let (mut digits, mut carry) = (Vec::with_capacity(4 * LIMB_DIGITS as usize), 0_i128);
             for at in first..=last {
-                let limb = i128::from(sum.limbs.get(&at).copied().unwrap_or(0));
+                let limb = i128::from(sum.limbs().find(|&(own, _)| own == at).map_or(0, |(_, limb)| limb));
                 carry += if negative { -limb } else { limb };
                 let mut rest = u32::try_from(carry.rem_euclid(LIMB)).ok()?;
                 carry = carry.div_euclid(LIMB);
@@ -121,9 +172,9 @@ impl Digits {
         })
     }
 
-    fn json(&self) -> Option<String> {
+    fn decimal(&self) -> Option<Decimal> {
         let digits: String = self.digits.iter().map(|digit| char::from(b'0' + digit)).collect();
         let sign = if self.negative { "-" } else { "" };
-        Some(Decimal::parse_long(&format!("{sign}0.{digits}e{}", self.point))?.to_string())
+        Decimal::parse_long(&format!("{sign}0.{digits}e{}", self.point))
     }
 }

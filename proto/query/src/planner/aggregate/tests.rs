@@ -9,9 +9,9 @@ use serde_json::{Value, json};
 use super::*;
 use crate::index::row::Source;
 
-fn sum_of<T: AsRef<str>>(numbers: &[T]) -> Option<wire::PartialValue> {
-    let mut total = wire::PartialValue::default();
-    numbers.iter().try_for_each(|number| sum::add(&mut total, number.as_ref()))?;
+fn sum_of<T: AsRef<str>>(numbers: &[T]) -> Option<sum::Sum> {
+    let mut total = sum::Sum::default();
+    numbers.iter().try_for_each(|number| total.add(number.as_ref()))?;
     Some(total)
 }
 
@@ -19,7 +19,7 @@ fn sum_of<T: AsRef<str>>(numbers: &[T]) -> Option<wire::PartialValue> {
 fn sums_are_exact_and_means_are_rounded_once() {
     let results = |numbers: &[&str]| {
         let total = sum_of(numbers).unwrap();
-        [sum::total(&total).unwrap(), sum::mean(&total).unwrap()]
+        [total.total(), total.mean()].map(|result| result.unwrap().to_string())
     };
     assert_eq!(results(&["0.1", "0.2"]), ["0.3", "0.15"]);
     assert_eq!(results(&["9007199254740993", "1E+0"]), ["9007199254740994", "4503599627370497"]);
@@ -31,7 +31,7 @@ fn sums_are_exact_and_means_are_rounded_once() {
     for number in ["1e400", "1e-401", "1e99999999999"] {
         assert!(sum_of(&[number]).is_none(), "{number}");
     }
-    assert_eq!(sum::mean(&wire::PartialValue::default()), None);
+    assert_eq!(sum::Sum::default().mean(), None);
 }
 
 proptest! {
@@ -40,9 +40,9 @@ proptest! {
         let numbers: Vec<_> = terms.iter().map(|term| format!("{term}e{scale}")).collect();
         let (first, rest) = numbers.split_at(1);
         let mut total = sum_of(first).unwrap();
-        sum::merge(&mut total, &sum_of(rest).unwrap());
+        total.merge(&sum::Sum::from(&wire::PartialValue::from(&sum_of(rest).unwrap())));
         let expected: i128 = terms.iter().copied().map(i128::from).sum();
-        prop_assert_eq!(sum::total(&total), Decimal::parse(&format!("{expected}e{scale}")).map(|sum| sum.to_string()));
+        prop_assert_eq!(total.total(), Decimal::parse(&format!("{expected}e{scale}")));
     }
 }
 
@@ -66,7 +66,7 @@ fn reply(plan: &AggregatePlan, documents: &[&str]) -> wire::AggregateGroups {
         let found: Vec<_> = paths.iter().map(|field| path::find(body, field)).collect();
         groups.add(Source { id: "d", sort: None, flags: DOCUMENT_ADD_ID, body }, &found);
     }
-    groups.take()
+    groups.into_reply()
 }
 
 /// The items as JSON, which must be the same for every division among two nodes.
@@ -75,10 +75,14 @@ fn items(request: Value, documents: &[&str]) -> Vec<String> {
     let mut results = (0..=documents.len()).map(|at| {
         let mut groups = Groups::new(plan.request.clone());
         for part in [&documents[at..], &documents[..at]] {
-            reply(&plan, part).groups.into_iter().for_each(|group| groups.merge(group));
+            reply(&plan, part).groups.iter().for_each(|group| groups.merge(group));
         }
-        let items =
-            groups.take().groups.into_iter().map(|group| serde_json::to_string(&plan.item(group)).unwrap());
+        let mut ranking = Ranking::new(&plan, &groups);
+        (0..groups.count()).for_each(|group| ranking.offer(group));
+        let items = ranking
+            .finish()
+            .into_iter()
+            .map(|group| serde_json::to_string(&plan.item(&groups, group)).unwrap());
         items.collect::<Vec<_>>()
     });
     let first = results.next().unwrap();
@@ -142,10 +146,133 @@ fn a_document_counts_once_for_each_distinct_element() {
     );
 }
 
+/// Each item's fields and then its values, both in the order of their names, as in `"a" 2 null`.
+fn rows(request: Value, documents: &[&str]) -> Vec<String> {
+    let row = |json: String| {
+        let item: AggregateItem = serde_json::from_str(&json).unwrap();
+        Vec::from_iter(item.group.values().chain(item.values.values()).map(|json| json.get())).join(" ")
+    };
+    items(request, documents).into_iter().map(row).collect()
+}
+
+#[test]
+fn a_value_in_an_array_belongs_to_the_group_of_its_own_element() {
+    let documents = [
+        r#"{"fee":1,"lines":[{"sku":"a","qty":1},{"sku":"b","qty":2,"parts":[1,2]},{"qty":4,"sku":"a"}]}"#,
+        r#"{"fee":2,"lines":[{"sku":"b","qty":8,"parts":[2,2]},{"qty":16},{"sku":"c"},null],"tags":["x","y"]}"#,
+        r#"{"fee":4,"lines":{"sku":"a","qty":32}}"#,
+    ];
+    let grouped = |by: &[&str], select: Value| rows(json!({"groupBy": by, "select": select}), &documents);
+    let (sku, qty) = (".lines[].sku", ".lines[].qty");
+    assert_eq!(
+        grouped(&[], json!({"a": {"sum": qty}, "b": {"avg": qty}, "c": {"max": sku}, "d": {"count": true}})),
+        [r#"31 6.2 "c" 3"#]
+    );
+    assert_eq!(
+        grouped(
+            &[sku],
+            json!({"a": {"sum": qty}, "b": {"min": qty}, "c": {"sum": "fee"}, "d": {"count": true}})
+        ),
+        ["null 16 16 6 2", r#""a" 5 1 1 1"#, r#""b" 10 2 3 2"#, r#""c" null null 2 1"#]
+    );
+    // The arrays are nested in either way, or have nothing to do with each other.
+    let parts = ".lines[].parts[]";
+    assert_eq!(
+        grouped(&[sku], json!({"a": {"sum": parts}})),
+        ["null null", r#""a" null"#, r#""b" 7"#, r#""c" null"#]
+    );
+    assert_eq!(grouped(&[parts], json!({"a": {"sum": qty}})), ["null 21", "1 2", "2 10"]);
+    assert_eq!(grouped(&[parts], json!({"a": {"sum": parts}})), ["null null", "1 1", "2 6"]);
+    assert_eq!(grouped(&[".tags[]"], json!({"a": {"sum": qty}})), ["null 7", r#""x" 24"#, r#""y" 24"#]);
+}
+
+#[test]
+fn a_long_order_is_added_up_by_its_lines() {
+    let lines = Vec::from_iter((0..20_000).map(|line| json!({"sku": line % 1000, "qty": 1})));
+    let select = json!({"all": {"sum": ".lines[].qty"}, "most": {"max": ".lines[].qty"}});
+    let request = json!({"groupBy": [".lines[].sku"], "select": select, "limit": 2});
+    assert_eq!(rows(request, &[json!({"lines": lines}).to_string().as_str()]), ["0 20 1", "1 20 1"]);
+}
+
+#[test]
+fn groups_follow_the_order_and_end_at_the_limit() {
+    let documents = [
+        r#"{"k":"a","j":10,"n":9}"#,
+        r#"{"k":"b","j":9,"n":4}"#,
+        r#"{"k":"b","j":9,"n":6}"#,
+        r#"{"k":"c","j":10,"n":-0.5}"#,
+        r#"{"k":"d","j":[1]}"#,
+        r#"{"k":"e","n":1e30}"#,
+    ];
+    let select =
+        json!({"count": {"count": true}, "sum": {"sum": "n"}, "mean": {"avg": "n"}, "a b": {"max": "n"}});
+    for (order_by, limit, expected) in [
+        ("", 2, "ab"),
+        ("sum", 9, "dcabe"),
+        ("sum desc", 3, "eba"),
+        ("mean desc", 9, "eabcd"),
+        ("count desc", 3, "bac"),
+        (r#""a b" desc"#, 9, "eabcd"),
+        (".k desc", 2, "ed"),
+        ("j desc, sum", 9, "dcabe"),
+        ("j, k desc", 4, "ebca"),
+    ] {
+        let request = json!({"groupBy": ["k", "j"], "select": select, "orderBy": order_by, "limit": limit});
+        let name = |json: &String| {
+            serde_json::from_str::<AggregateItem>(json).unwrap().group["k"].get().replace('"', "")
+        };
+        assert_eq!(String::from_iter(items(request, &documents).iter().map(name)), expected, "{order_by}");
+    }
+}
+
+#[test]
+fn a_group_without_a_value_does_not_hide_that_others_compare_numbers_as_text() {
+    let plan = plan(json!({"groupBy": ["k"], "select": {"least": {"min": "price"}}})).unwrap();
+    let mut groups = Groups::new(plan.request.clone());
+    reply(&plan, &[r#"{"k":1}"#, r#"{"k":2,"price":"9.50"}"#])
+        .groups
+        .iter()
+        .for_each(|group| groups.merge(group));
+    assert_eq!(plan.numbers_as_text(&groups, &[0, 1]).len(), 1);
+}
+
+#[test]
+fn many_groups_take_little_memory() {
+    let request = json!({"groupBy": ["k"], "select": {"s": {"sum": "n"}}, "orderBy": "s desc", "limit": 10});
+    let plan = plan(request).unwrap();
+    let mut groups = Groups::new(plan.request.clone());
+    for number in 0..200_000_u64 {
+        let (key, amount) = (format!(r#""product-{number}""#), (number * 7919 % 200_000).to_string());
+        let found = [path::Found::Value(&key), path::Found::Value(&amount)];
+        groups.add(Source { id: "d", sort: None, flags: 0, body: b"{}" }, &found);
+    }
+    // The smallest router has more than twice as much for one request.
+    assert!(groups.allocated_bytes() < 36 << 20, "{}", groups.allocated_bytes());
+    let mut ranking = Ranking::new(&plan, &groups);
+    (0..groups.count()).for_each(|group| ranking.offer(group));
+    let sums = ranking.finish().into_iter().map(|group| plan.item(&groups, group).values["s"].to_string());
+    assert_eq!(Vec::from_iter(sums), Vec::from_iter((199_990..200_000).rev().map(|sum| sum.to_string())));
+}
+
+#[test]
+fn a_sum_over_an_array_waits_for_the_upgrade_of_every_node() {
+    let node = wire::NodeInfo { id: 1, version: "0.7.0+f7.0".to_owned(), ..Default::default() };
+    let map = ClusterMap::try_from(wire::ClusterMap { nodes: vec![node], ..Default::default() }).unwrap();
+    let refusal = |field: &str| {
+        let request = json!({"select": {"s": {"sum": field}}, "orderBy": "s", "limit": 1});
+        let aggregate = Aggregate::new(serde_json::from_value(request).unwrap()).unwrap();
+        aggregate
+            .plan(&map, &wire::CollectionInfo::default(), None)
+            .err()
+            .and_then(|problem| ProblemType::of(&problem))
+    };
+    assert_eq!([refusal("n"), refusal(".a[].n")], [None, Some(ProblemType::OutdatedNode)]);
+}
+
 #[test]
 fn the_groups_of_one_document_are_bounded() {
     let plan = plan(json!({"groupBy": [".tags[]"], "select": {"m": {"max": "text"}}})).unwrap();
-    assert!(Groups::checked(&plan.request).unwrap().has_elements());
+    assert!(Groups::checked(&plan.request).unwrap().passes() > 0);
     let is_refused = |tags: Vec<usize>, text_bytes: usize| {
         let document = json!({"tags": tags, "text": "x".repeat(text_bytes)}).to_string();
         reply(&plan, &[document.as_str()]).refusal.is_some()
@@ -168,7 +295,8 @@ fn a_large_value_has_its_group() {
         (json!([".tags[]"]), vec![1, 2, 1]),
         (json!(["k", ".tags[]"]), vec![1, 1, 1, 1]),
     ] {
-        let found = reply(&plan(json!({"groupBy": group_by})).unwrap(), &documents);
+        let mut found = reply(&plan(json!({"groupBy": group_by})).unwrap(), &documents);
+        found.groups.sort_by(|one, other| one.key.cmp(&other.key));
         assert_eq!(found.refusal, None, "{group_by}");
         assert_eq!(found.groups.iter().map(|group| group.count).collect::<Vec<_>>(), counts, "{group_by}");
     }
@@ -199,7 +327,7 @@ fn a_refusal_names_the_item_of_a_partition() {
     let body = document.as_bytes();
     let source = Source { id: "acme", sort: Some("7"), flags: DOCUMENT_ADD_ID, body };
     groups.add(source, &[path::find(body, ".tags[]")]);
-    let refusal = groups.take().refusal.unwrap();
+    let refusal = groups.into_reply().refusal.unwrap();
     assert!(refusal.starts_with(r#"document "acme"/"7" has"#), "{refusal}");
 }
 
@@ -248,7 +376,11 @@ fn what_is_malformed_or_too_large_is_refused() {
         (json!({"select": {"n": {}}}), "select.n"),
         (json!({"select": {"n": {"count": false}}}), "select.n"),
         (json!({"select": {"n": {"count": true, "sum": "a"}}}), "select.n"),
-        (json!({"select": {"n": {"sum": ".a[].b"}}}), "select.n"),
+        (json!({"select": {"n": {"sum": ".a[.b"}}}), "select.n"),
+        (json!({"groupBy": ["a"], "orderBy": "b"}), "orderBy"),
+        (json!({"groupBy": ["a"], "orderBy": "a down"}), "orderBy"),
+        (json!({"groupBy": ["a"], "limit": 0}), "limit"),
+        (json!({"groupBy": ["a"], "limit": GROUPS_MAX + 1}), "limit"),
         (json!({"groupBy": vec!["a"; GROUP_FIELDS_MAX + 1]}), "groupBy"),
         (json!({"groupBy": [".a[]", ".b[]"]}), "groupBy"),
         (json!({"groupBy": ["a"], "filter": "a ="}), "filter"),

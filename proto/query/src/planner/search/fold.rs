@@ -84,7 +84,7 @@ impl Fold {
         reply.folded = true;
         match self {
             Self::Sort(sorter) => sorter.finish(reply),
-            Self::Aggregate(mut groups) => reply.groups = Some(Box::new(groups.take())),
+            Self::Aggregate(groups) => reply.groups = Some(Box::new(groups.into_reply())),
         }
     }
 }
