@@ -4,13 +4,8 @@ Writers create children and delete parents under a few ids. One reference is cre
 and its orphans are repaired. Read-only transactions give the checker whole partitions at one moment.
 """
 
-import json
-import os
-import signal
-import tempfile
 import threading
 import time
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -19,8 +14,9 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from check import WAIT_SECONDS, Borough
-from cluster import call, dev
+from check import WAIT_SECONDS
+from cluster import call
+from faults import Faults, three_nodes, wait_for
 from trial import (
     Coverage,
     Fault,
@@ -91,9 +87,9 @@ def keys_of(id_: str) -> list[Key]:
 
 
 class Run:
-    def __init__(self, borough: Borough, directory: Path) -> None:
-        self.borough, self.directory = borough, directory
-        self.coverage, self.stop = Coverage(COVERED), threading.Event()
+    def __init__(self, faults: Faults) -> None:
+        self.faults, self.borough, self.coverage = faults, faults.borough, faults.coverage
+        self.stop = threading.Event()
         # The reference from files to folders, from its creation until just before its deletion. Each has a new name.
         self.late: Reference | None = None
         # The share of writes to files and folders that are sent. It falls during a check, so that the check can end.
@@ -121,13 +117,6 @@ class Run:
             raise Fault(f"{request} got {response.text}")
         self.coverage.add(kind)
         return None
-
-    def wait_for(self, what: str, holds: Callable[[], object]) -> None:
-        deadline = time.monotonic() + WAIT_SECONDS
-        while not holds():
-            if time.monotonic() > deadline:
-                raise Fault(f"waited {WAIT_SECONDS} s for {what}")
-            time.sleep(0.05)
 
     def random_write(self, random: Random, id_: str) -> Write:
         name = random.choice(["orgs", "tickets", "comments", *ITEMS])
@@ -209,14 +198,14 @@ class Run:
             late = Reference(
                 "files", f"folder{number}", "folder", "folders", random.choice(["cascade", "unset", "restrict"])
             )
-            self.wait_for("an orphan to be accepted", plant)
+            wait_for("an orphan to be accepted", plant)
             # Writes may then make new orphans during the check, which it must not miss.
             self.borough.require("PUT", late.path, late.definition | {"enforceAtOnce": False})
             self.late = late
-            self.wait_for("the orphans to be listed", partial(self.lists_orphans, late))
+            wait_for("the orphans to be listed", partial(self.lists_orphans, late))
             self.coverage.add("orphan listed")
             self.borough.delete(PLANTED.path)
-            self.wait_for(f"{late} to be enforced", partial(self.repair, late, random))
+            wait_for(f"{late} to be enforced", partial(self.repair, late, random))
             self.late_share = 1.0
             self.coverage.add(*["enforced under load"] * (not self.stop.is_set()))
             if self.stop.wait(random.uniform(2, 5)):
@@ -224,56 +213,14 @@ class Run:
             self.late = None
             self.borough.delete(late.path)
 
-    def shard_list(self) -> list[Json]:
-        return sorted(self.borough.require("GET", "/admin/v1/cluster")["shards"], key=lambda shard: shard["range"])
-
-    def is_healthy(self) -> bool:
-        status = self.borough.require("GET", "/admin/v1/cluster")
-        nodes, shards = status["nodes"], status["shards"]
-        return all(node["state"] == "up" for node in nodes) and all(shard["state"] == "healthy" for shard in shards)
-
-    def kill_leader(self, random: Random) -> None:
-        def pid() -> int:
-            nodes = json.loads((self.directory / "dev.json").read_text())["nodes"]
-            return int(next(node.get("pid") or 0 for node in nodes if node["id"] == victim))
-
-        victim = random.choice(self.shard_list()).get("leader") or 1
-        self.wait_for(f"node {victim} to run", pid)
-        killed = pid()
-        assert killed > 0, killed
-        os.kill(killed, signal.SIGKILL)
-        self.wait_for(f"node {victim} to restart", lambda: pid() not in (0, killed))
-        self.wait_for("the cluster to recover", self.is_healthy)
-        self.coverage.add("kill")
-
-    def reshard(self, change: str, shards: int, disturb: Callable[[], None] | None) -> None:
-        """A kill may make it fail, and a running check may delay it, so it is repeated until it has happened."""
-
-        def is_done() -> bool:
-            nonlocal disturb
-            if len(found := self.shard_list()) != shards:
-                path = f"/admin/v1/shards/{found[0]['id']}:{change}" + "?force=true" * (change == "split")
-                if (response := self.borough.send("POST", path)).status < 300:
-                    if disturb:
-                        disturb()
-                    disturb, operation = None, f"/admin/v1/operations/{response.json()['id']}"
-                    self.wait_for(operation, lambda: "endedMs" in self.borough.require("GET", operation))
-                    # The status may lag behind the operation, and a second split would be one too many.
-                    if self.borough.require("GET", operation)["state"] == "done":
-                        self.wait_for(f"{shards} shards", lambda: len(self.shard_list()) == shards)
-            return len(found) == shards
-
-        self.wait_for(f"a {change}", is_done)
-        self.coverage.add(change)
-
     def disturb(self, random: Random) -> None:
-        kill = partial(self.kill_leader, random)
+        kill = partial(self.faults.kill_leader, random)
         while True:
             for fault in (
                 kill,
-                partial(self.reshard, "split", SHARDS + 1, random.choice([None, kill])),
+                partial(self.faults.reshard, "split", SHARDS + 1, random.choice([None, kill])),
                 kill,
-                partial(self.reshard, "merge", SHARDS, random.choice([None, kill])),
+                partial(self.faults.reshard, "merge", SHARDS, random.choice([None, kill])),
             ):
                 if self.stop.wait(random.uniform(1, 4)):
                     return
@@ -305,7 +252,7 @@ class Run:
     def finish(self, binary: Path) -> None:
         assert self.late is not None
         references = [*LASTING, self.late]
-        self.wait_for("the cluster to recover", self.is_healthy)
+        wait_for("the cluster to recover", self.faults.is_healthy)
         for options in [], ["--indexes"]:
             check_replicas(binary, self.borough, *options)
         for reference in references:
@@ -323,18 +270,11 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=50, help="of the load, at least; default: %(default)s")
     options = parser.parse_args()
     print(f"--seed {options.seed} --seconds {options.seconds} --engine {options.engine}", flush=True)
-    with tempfile.TemporaryDirectory() as temporary:
-        directory = Path(temporary, "data")
-        with dev(options.borough, directory, options.engine, ["--shards", str(SHARDS), "--restart"]) as url:
-            run = Run(Borough(url), directory)
-            try:
-                run.create()
-                run.load(options.seed, options.seconds)
-                run.finish(options.borough)
-            except Exception:
-                for log in sorted(directory.glob("*.log")):
-                    print(f"-- {log.name}", *log.read_text(errors="replace").splitlines()[-15:], sep="\n")
-                raise
+    with three_nodes(options.borough, options.engine, SHARDS, Coverage(COVERED)) as faults:
+        run = Run(faults)
+        run.create()
+        run.load(options.seed, options.seconds)
+        run.finish(options.borough)
 
 
 if __name__ == "__main__":

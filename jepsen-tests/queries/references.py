@@ -1,7 +1,7 @@
 """Compares generated writes with PostgreSQL's foreign keys, and `expand` with its joins, while a shard splits.
 
 After each request, both must have the same outcome, and the same documents under the ids that it named.
-Some writes go through the clients, and some race with a change of `onDelete`.
+Some writes go through the clients, some are by filter, and some race with a change of `onDelete`.
 """
 
 import tempfile
@@ -25,6 +25,7 @@ from trial import (
     Key,
     Request,
     Write,
+    WriteMany,
     batch,
     check_replicas,
     expect,
@@ -54,6 +55,7 @@ COVERED = [
     *["expanded get", "expanded query", "expanded without its field", "bad definition"],
     *[f"{name} {form} applied" for name in drivers.NAMES for form in ("batch", "transaction")],
     *["changed action", "deletion during a change", "deletion after a change"],
+    *["deleteMany applied", "deleteMany refused", "updateMany applied", "updateMany refused"],
 ]
 
 
@@ -178,6 +180,42 @@ class Run:
         # Once its own cascade has deleted a document that it has read, a transaction cannot put that back.
         expected = [replace(it, needs_document=it.key in reads) for it in writes]
         self.judge(f"{client.name} transaction", expected, client.transaction(reads, writes))
+
+    def write_many(self) -> None:
+        """It is not atomic, so PostgreSQL gets the writes that Borough has made, and must refuse the one that it has not."""
+        random, id_ = self.random, self.random.choice(self.schema.ids)
+        table, least = random.choice(self.schema.tables), random.choice([0, 0, 300_000])
+        before = {key: it for key in table.keys(id_) if (it := self.state.documents.get(key)) and it["n"] >= least}
+        scope, test = (f"/{id_}", "") if table.is_sorted else ("", f' AND id = "{id_}"')
+        body: Json = {"filter": f"n >= {least}{test}", "strict": False}
+        patch = self.write(table.keys(id_)[0], random.choice(["patch", "delete"])).body
+        if patch:
+            body["update"] = {"merge": {name: it for name, it in patch.items() if name != "n"}, "add": {"n": 1}}
+        write = WriteMany(self.borough, f"/v1/{table.name}{scope}", body)
+        self.history.append(str(write))
+        count = write.finish()
+        left = {
+            key: Write("patch", key, patch | {"n": old["n"] + 1}) if patch else Write("delete", key, if_exists=True)
+            for key, old in before.items()
+        }
+        made = [left.pop(key) for key, old in before.items() if self.is_written(key, old, patch is None)]
+        expect(self.schema.attempt(made), Verdict(False, []), f"PostgreSQL's verdict on {made}")
+        self.state = self.schema.state()
+        # A cascade may take a match first.
+        expect(count == len(made) or (not patch and 0 < count < len(made)), True, f"the count {count} of {made}")
+        form = "updateMany" if patch else "deleteMany"
+        if write.problem:
+            stopped = Key(table.name, **write.problem.get("stoppedAt", {"id": ""}))
+            expect(stopped in left, True, f"{write.problem} names one of {list(left)}")
+            self.judge(form, [left[stopped]], write.problem)
+        else:
+            expect(left, {}, "the matches that were not written")
+            self.coverage.add(*[f"{form} applied"] * bool(made))
+        self.compare_ids([id_])
+
+    def is_written(self, key: Key, old: Json, is_deletion: bool) -> bool:
+        response = self.borough.send("GET", key.path)
+        return response.status == 404 if is_deletion else bool(response.json()["n"] != old["n"])
 
     def change_action(self) -> None:
         """Until the change is complete, a deletion may follow either action, but never neither."""
@@ -341,6 +379,8 @@ class Run:
             self.step()
             if number % 3 == 0:
                 self.client_step()
+            if number % 4 == 1:
+                self.write_many()
         self.compare_all()
 
     def explaining(self, action: Callable[["Run"], None]) -> None:

@@ -22,6 +22,7 @@ from trial import (
     Json,
     Key,
     Write,
+    WriteMany,
     batch,
     check_replicas,
     expect,
@@ -59,6 +60,7 @@ COVERED = [
     *["scan", "collection index", "partition index", "unsorted index", "AND", "OR", "NOT", "two searches"],
     *["order", "whole word first", "earlier field first", "equal match", "paged", "total", "changed between pages"],
     *["if true", "if false", "element groups", "group of no elements", "groups of a search", "few partitions"],
+    *["updateMany", "deleteMany"],
 ]
 
 
@@ -118,6 +120,10 @@ class Query:
     @property
     def needs_every_word(self) -> bool:
         return self.form not in ("OR", "NOT")
+
+    def is_indexed_in(self, copy: Copy) -> bool:
+        names_partitions = self.partition is not None or self.form == "few partitions"
+        return self.needs_every_word and (copy.scope == "collection" or (copy.scope == "partition" and names_partitions))
 
     def copies(self) -> list[Copy]:
         return [copy for copy in COPIES if copy.is_sorted or not (self.partition or self.form == "few partitions")]
@@ -244,9 +250,7 @@ class Run:
 
     def ask(self, copy: Copy, query: Query, changes_between: bool = False) -> None:
         right = self.matching(query.holds, query.partition)
-        names_partitions = query.partition is not None or query.form == "few partitions"
-        can_use_index = copy.scope == "collection" or (copy.scope == "partition" and names_partitions)
-        is_indexed = can_use_index and query.needs_every_word
+        is_indexed = query.is_indexed_in(copy)
         path = f"/v1/{copy.name}/{query.partition}:query" if query.partition else f"/v1/{copy.name}:query"
         members = {"filter": query.filter, "orderBy": query.order, "totalSize": query.has_total, "scan": not is_indexed}
         body: Json = {name: value for name, value in members.items() if value} | {
@@ -347,6 +351,27 @@ class Run:
             self.coverage.add("groups of a search" if is_filtered else "element groups")
             self.coverage.add(*["group of no elements"] * any("null" in group for group in counts))
 
+    def write_many(self, query: Query) -> None:
+        """An update adds to `n` and gives the matches more words, so it shows if one is found again."""
+        matches, subject = self.matching(query.holds, None), f"{query.search.text} {self.phrase(2)}"
+        deletes = len(matches) < 10 and self.random.random() < 0.4
+        change = {} if deletes else {"update": {"add": {"n": 1000}, "set": {"subject": subject}}}
+        for copy in COPIES:
+            body = {"filter": query.filter, "scan": not query.is_indexed_in(copy), "strict": False} | change
+            write = WriteMany(self.borough, f"/v1/{copy.name}", body)
+            expect((write.finish(), write.problem), (len(matches), None), write)
+        for slot, document in matches.items():
+            if deletes:
+                del self.documents[slot]
+            else:
+                self.documents[slot] = document | {"n": document["n"] + 1000, "subject": subject}
+        for copy in COPIES:
+            found = items(self.borough, f"/v1/{copy.name}:query", {"scan": True, "fields": ["slot", "n"]})
+            numbers = {item["document"]["slot"]: item["document"]["n"] for item in found}
+            expect(numbers, {slot: it["n"] for slot, it in self.documents.items()}, f"{copy.name} after {write}")
+        self.compare(query)
+        self.coverage.add(*["deleteMany" if deletes else "updateMany"] * bool(matches))
+
     def compare_alone(self, search: Search) -> None:
         self.compare(Query(search, "alone", str(search), search.holds, "n", None, False))
 
@@ -361,6 +386,8 @@ class Run:
             self.ask(self.random.choice(query.copies()), query, changes_between=True)
         elif choice < 0.7:
             self.change(10)
+        elif query.partition is None and query.form != "few partitions":
+            self.write_many(query)
 
     def vocabulary(self) -> None:
         """Searches one word of each kind that some document has, so that no seed leaves a kind out."""

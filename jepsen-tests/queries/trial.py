@@ -13,6 +13,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 from check import PAGES_MAX, RESULT_CHARACTERS, Borough
 from cluster import environment
+from exact import dumps
 
 Json: TypeAlias = dict[str, Any]
 Action: TypeAlias = Literal["put", "patch", "delete"]
@@ -108,6 +109,47 @@ def pages(borough: Borough, path: str, body: Json) -> Iterator[Json]:
 
 def items(borough: Borough, path: str, body: Json) -> list[Json]:
     return [item for page in pages(borough, path, body) for item in page["items"]]
+
+
+class WriteMany:
+    """A write by filter. It finds the matches at once, and changes them as its steps are sent."""
+
+    def __init__(self, borough: Borough, scope: str, body: Json) -> None:
+        self.borough, self.body = borough, body
+        self.path = f"{scope}:{'updateMany' if 'update' in body else 'deleteMany'}"
+        self.steps: list[str] = []
+        # The steps that were sent, each with its count.
+        self.sent: list[tuple[str, int]] = []
+        self.problem: Json | None = None
+        expect(self.send({}) or 0, 0, f"the count of the first request of {self}")
+
+    def __str__(self) -> str:
+        return f"POST {self.path} {dumps(self.body)}"
+
+    def send(self, step: Json) -> int | None:
+        response = self.borough.send("POST", self.path, self.body | step, key=new_key())
+        if response.status != 200:
+            self.problem, self.steps = response.json(), []
+            return None
+        self.steps[:0] = response.json()["steps"]
+        return int(response.json()["count"])
+
+    def step(self) -> None:
+        expect(len(self.sent) < PAGES_MAX, True, f"{self} ends")
+        step = self.steps.pop(0)
+        if (count := self.send({"step": step})) is not None:
+            self.sent.append((step, count))
+
+    def repeat(self) -> None:
+        """Sends the earlier steps again, under other keys."""
+        for step, count in self.sent:
+            response = self.borough.send("POST", self.path, self.body | {"step": step}, key=new_key())
+            expect(response.json().get("count"), count, f"a repeated step of {self} got {response.text[:300]}")
+
+    def finish(self) -> int:
+        while self.steps:
+            self.step()
+        return sum(count for _, count in self.sent)
 
 
 def check_replicas(binary: Path, borough: Borough, *options: str) -> None:

@@ -7,7 +7,7 @@ import { and, BatchError, gt, gte, has, lt, ne, noneOf, not, oneOf, or } from "b
 import { containsText, each, endsWith, ilike, isType, like, path, startsWith, type Transaction } from "borough-client";
 import { isBoroughError, parseJson, stringifyJson, type BoroughError, type Filter } from "borough-client";
 import { startCluster } from "borough-client/testing";
-import { fails, faulty, lostReply, noReply, onWrites, refusal, schema, until, type Fault } from "./faults.js";
+import { fails, faulty, lostReply, noReply, onWrites, pass, refusal, schema, until, type Fault } from "./faults.js";
 
 const cluster = await startCluster({ schema, shards: 4 });
 after(() => cluster.stop());
@@ -383,7 +383,7 @@ test("writes by filter change each match once, skip what no longer matches, and 
     await db.transact([accounts.op.put("n0", { balance: 5000 }), accounts.op.put("n1", { balance: 7 })]);
     return forward();
   };
-  const meddled = faulty(cluster.url, onWrites(meddle)).collection("accounts");
+  const meddled = faulty(cluster.url, onWrites(pass, meddle)).collection("accounts");
   assert.equal(await meddled.deleteMany({ balance: lt(2000) }), 119);
   assert.equal(await accounts.deleteMany({}, { scan: true }), 1);
   await fails(accounts.deleteMany(undefined as never), "invalid-argument");
