@@ -52,6 +52,7 @@ COVERED = [
     *["time index", "dotted index", "partial index", "implied condition"],
     *["implied time", "sorted by time", "first and last time", "dotted I"],
     *["aggregate", "group", "distinct", "select count", "select sum", "select avg", "select min", "select max"],
+    *["group by elements", "measure elements", "measure the grouped element", "ordered groups", "limited groups"],
     *["paged across a split", "paged across a merge", "sorted across a split", "aggregate during a split"],
     *["paged by id", "ordered partition", "one partition", "key range", "without an index", "with one index"],
     *["reported id", "right spelling shown", "number as text refused", "order alone", "corruptions noticed"],
@@ -176,7 +177,8 @@ class Reader:
         path = f"/v1/{query.collection}" + ("" if query.partition is None else f"/{query.partition}")
         members: dict[str, object] = {
             "filter": query.filter and filter_text(query.filter),
-            "orderBy": order_text(query.order),
+            "orderBy": order_text(query.order or query.group_order),
+            "limit": query.limit,
             "start": query.start,
             "end": query.end,
             "pageSize": query.route in ("query", "get") and self.page_size,

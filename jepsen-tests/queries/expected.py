@@ -83,7 +83,7 @@ class Groups:
             row["values"] = named
             row["skipped"] = {f"v{n}": count for n, count in enumerate(row["skipped"]) if count != number("0")}
             row["group"] = {by.path: right for by, right in zip(query.group, row["group"], strict=True)}
-        self.ranks = [row["rank"] for row in self.rows]
+        self.ranks = [row["rank"] for row in self.rows[: query.limit]]
         # As a refusal names them.
         self.mistyped = [
             "document " + "/".join(dumps(part) for part in key if part)
@@ -99,8 +99,8 @@ class Groups:
 
         if self.mistyped:
             return f"{self.mistyped[0]} has a number written as text, which must be refused"
-        if len(result.groups) != len(self.rows):
-            return f"{len(result.groups)} groups, not {len(self.rows)}"
+        if len(result.groups) != len(self.ranks):
+            return f"{len(result.groups)} groups, not {len(self.ranks)}"
         left = list(self.rows)
         for position, (item, rank) in enumerate(zip(result.groups, self.ranks, strict=True)):
             row = next((row for row in left if fits(item["group"], row["group"])), None)

@@ -62,6 +62,8 @@ class Generator:
         found = {path for key in self.keys[:400] for path in paths_of(collection.shown(key), [])}
         self.paths = sorted(found | {"absent", "absent.too"})
         self.members = [path for path in self.paths if all(isinstance(step, str) for step in steps(path))]
+        special = {steps(path)[0] for path in self.folded | self.times}
+        self.element_paths = [path for path in self.paths if ... in steps(path) and steps(path)[0] not in special]
         self.indexed_paths = sorted({field.path for field in fields})
 
     def chance(self, probability: float) -> bool:
@@ -354,7 +356,40 @@ class Generator:
             fields = self.fields(4 if function in ("sum", "avg") else 1)
             field = max(fields, key=lambda f: isinstance(self.value(f.path, self.document(), [None]), Number))
             select.append(Measure(function, None if function == "count" else field))
-        return replace(query, route="aggregate", group=group, select=tuple(select))
+        query = replace(query, route="aggregate", group=group, select=tuple(select))
+        query = self.over_arrays(query) if self.element_paths and self.chance(0.4) else query
+        return self.first_groups(query) if query.group and self.chance(0.5) else query
+
+    def over_arrays(self, query: Query) -> Query:
+        """Groups by a path with `[]`, measures such paths, or both. They mostly go through the same array."""
+        random = self.random
+        array = steps(random.choice([SKUS.path] * (SKUS.path in self.arrays) + [random.choice(self.element_paths)]))[0]
+        related = [path for path in self.element_paths if steps(path)[0] == array]
+        lines = [SKUS.path, ".lines[].qty", ".lines[].parts[].no"] if array == "lines" else related
+
+        def field() -> Field:
+            return Field(random.choice(random.choice([lines, lines, related, self.element_paths])))
+
+        grouped = [field()] * self.chance(0.7)
+        functions = random.choices(["sum", "sum", "avg", "min", "max"], k=random.randint(0 if grouped else 1, 3))
+        fields = [field() for _ in functions]
+        is_shared = any(steps(one.path)[0] == steps(other.path)[0] for one in grouped for other in fields)
+        aims = ["group by elements"] * bool(grouped) + ["measure elements"] * bool(fields)
+        return replace(
+            query,
+            group=tuple(random.sample([*grouped, *query.group[:1]], k=len(grouped) + len(query.group[:1]))),
+            select=(*query.select[:2], *map(Measure, functions, fields)),
+            aims=(*query.aims, *aims, *["measure the grouped element"] * is_shared),
+        )
+
+    def first_groups(self, query: Query) -> Query:
+        """Not by a mean, because two can tie in Borough's 40 digits and differ in PostgreSQL's."""
+        names = [f"v{n}" for n, measure in enumerate(query.select) if measure.function != "avg"]
+        chosen = self.random.choices(names * 2 + [field.path for field in query.group], k=self.random.randrange(3))
+        order = tuple(Field(name, descending=self.chance(0.6)) for name in chosen)
+        limit = self.random.choice([None, 1, 2, 3, 10])
+        aims = ["ordered groups"] * bool(order) + ["limited groups"] * bool(limit)
+        return replace(query, group_order=order, limit=limit, aims=(*query.aims, *aims))
 
     def timed(self) -> Query:
         """Only the filter says that the field is a time. `seen` has no index, and `logged` one of strings."""

@@ -249,47 +249,59 @@ def measure(selected: Measure, n: int, column: str = "v") -> str:
     rows, field = measured(selected, n)
     if field is None:
         return f"SELECT count(*) FROM {rows}"
-    value = value_at(selected.field.path)
+    value = value_at(field.path)
     if selected.function in ("sum", "avg"):
         # More places than any generated number has, so that a mean has all the digits that Borough's has.
         return f"SELECT {selected.function}(round({typed(value, 'number')}, 400)) FROM {rows}"
     return f"""
-        SELECT v FROM (SELECT {value} AS v, {key(selected.field)} AS k FROM {rows} OFFSET 0) keyed WHERE v <> 'null'
+        SELECT {column} FROM (SELECT {value} AS v, {key(field)} AS k FROM {rows} OFFSET 0) keyed WHERE v <> 'null'
         ORDER BY {sort_keys("k", selected.function == "max")} FETCH FIRST ROW WITH TIES"""
 
 
-def skipped(selected: Measure) -> str:
+def skipped(selected: Measure, n: int) -> str:
     """Counts the values in the group `members` that a sum or a mean leaves out."""
-    if selected.field is None or selected.function not in ("sum", "avg"):
+    rows, field = measured(selected, n)
+    if field is None or selected.function not in ("sum", "avg"):
         return "0"
-    kind = f"jsonb_typeof({value_at(selected.field.path)})"
-    return f"(SELECT count(*) FROM unnest(members) document WHERE {kind} NOT IN ('number', 'null'))"
+    return f"(SELECT count(*) FROM {rows} WHERE jsonb_typeof({value_at(field.path)}) NOT IN ('number', 'null'))"
 
 
 def numbers_as_text(query: Query) -> str:
     """Selects a JSON array with the keys of the matches for which a sum or a mean must be refused."""
     summed = [measure.field.path for measure in query.select if measure.field and measure.function in ("sum", "avg")]
-    bare = [f"regexp_replace({typed(value_at(path), 'string')}, {text(DECORATION)}, '', 'g')" for path in summed]
-    tests = " OR ".join(f"{value} ~ '^[+-]?[0-9]+([eE][+-]?[0-9]+)?$'" for value in bare) or "false"
-    return f"SELECT to_jsonb(ARRAY(SELECT ARRAY[id, sort] FROM {matches(query)} AND ({tests})))"
+    values = " || ".join(elements("document", steps(path)) for path in summed) or "'{}'::jsonb[]"
+    bare = f"regexp_replace({typed('v', 'string')}, {text(DECORATION)}, '', 'g')"
+    test = f"EXISTS (SELECT FROM unnest({values}) v WHERE {bare} ~ '^[+-]?[0-9]+([eE][+-]?[0-9]+)?$')"
+    return f"SELECT to_jsonb(ARRAY(SELECT ARRAY[id, sort] FROM {matches(query)} AND {test}))"
 
 
 def aggregate(query: Query) -> str:
-    """Selects a JSON array of the groups in order. Each has its rank, and the right results for each of its values."""
-    names = [f"k{n}" for n in range(len(query.group))]
-    keys = "".join(f", {key(field)} AS {name}" for name, field in zip(names, query.group, strict=True))
+    """Selects a JSON array of all groups in order. Each has its rank, and the right results for each of its values."""
+    fields = [Field("element") if is_array(field) else field for field in query.group]
+    names = [f"k{n}" for n in range(len(fields))]
+    keys = "".join(f", {key(field)} AS {name}" for name, field in zip(names, fields, strict=True))
+    columns = {field.path: name for name, field in zip(names, query.group, strict=True)}
+    for n, selected in enumerate(query.select):
+        columns[f"v{n}"] = f"coalesce(to_jsonb((ARRAY({measure(selected, n, 'k')}))[1]), 'null')"
+    chosen = "".join(f", {columns[field.path]} AS o{n}" for n, field in enumerate(query.group_order))
+    ranked = [(f"o{n}", field.descending) for n, field in enumerate(query.group_order)] + [(k, False) for k in names]
     # Arrays and objects form groups by value, in no particular order. So later fields decide nothing among them.
-    scalars = [f"jsonb_typeof({name}) NOT IN ('array', 'object')" for name in names]
-    ordered = [f"(CASE WHEN {' AND '.join(['true', *scalars[:n]])} THEN {name} END)" for n, name in enumerate(names)]
-    order = ", ".join(map(sort_keys, ordered))
-    spellings = [f"SELECT DISTINCT {value_at(field.path)} FROM unnest(members) document" for field in query.group]
-    group, values = (", ".join(f"ARRAY({s})" for s in selects) for selects in (spellings, map(measure, query.select)))
+    scalars = [f"jsonb_typeof({name}) NOT IN ('array', 'object')" for name, _ in ranked]
+    order = ", ".join(
+        sort_keys(f"(CASE WHEN {' AND '.join(['true', *scalars[:n]])} THEN {name} END)", descending)
+        for n, (name, descending) in enumerate(ranked)
+    )
+    spellings = [f"SELECT DISTINCT {value_at(field.path)} FROM unnest(members) document" for field in fields]
+    measures = [measure(selected, n) for n, selected in enumerate(query.select)]
+    group, values = (", ".join(f"ARRAY({s})" for s in selects) for selects in (spellings, measures))
     return f"""
-        WITH groups AS (
-            SELECT array_agg(document) AS members, rank() OVER ({order and "ORDER BY"} {order})
-            FROM (SELECT document {keys} FROM {matches(query)}) found GROUP BY {", ".join(names) or "()"})
+        WITH grouped AS (
+            SELECT {", ".join(["array_agg(document) AS members", *names])}
+            FROM (SELECT document {keys} FROM {grouped_matches(query)}) found GROUP BY {", ".join(names) or "()"}),
+        chosen AS MATERIALIZED (SELECT * {chosen} FROM grouped),
+        groups AS (SELECT members, rank() OVER ({order and "ORDER BY"} {order}) FROM chosen)
         SELECT to_jsonb(ARRAY(
             SELECT jsonb_build_object(
                 'rank', rank, 'group', jsonb_build_array({group}), 'values', jsonb_build_array({values}),
-                'skipped', jsonb_build_array({", ".join(map(skipped, query.select))}))
+                'skipped', jsonb_build_array({", ".join(skipped(m, n) for n, m in enumerate(query.select))}))
             FROM groups ORDER BY rank))"""

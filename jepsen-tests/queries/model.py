@@ -114,6 +114,9 @@ class Query:
     refusable: bool = False
     group: tuple[Field, ...] = ()
     select: tuple[Measure, ...] = ()
+    # Each path is one of `group`, or the name of a value: `v0` for the first of `select`.
+    group_order: tuple[Field, ...] = ()
+    limit: int | None = None
     # What the generator aimed at, where the other fields do not show it.
     aims: tuple[str, ...] = ()
     # A path, and the spelling of another database that is sent in its place. Borough may refuse that, showing the path.
