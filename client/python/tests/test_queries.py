@@ -132,6 +132,18 @@ def test_groups_by_the_elements_of_an_array(db: borough.Client, id: str) -> None
         assert [(group.group[tag], group.values["n"]) for group in groups] == [(None, 1), ("a", 2), ("b", 1)]
 
 
+def test_the_best_products_of_some_orders(db: borough.Client, id: str) -> None:
+    orders = db.collection("items").partition(id)
+    for n, lines in enumerate([{"pen": 1, "ink": 5}, {"pen": 2, "mug": 1}]):
+        orders.put(str(n), {"lines": [{"sku": sku, "qty": qty} for sku, qty in lines.items()]})
+    sku = ".lines[].sku"
+    best = orders.aggregate(group_by=sku, select={"n": {"sum": ".lines[].qty"}}, order_by=Field("n").desc(), limit=2)
+    assert [(group.group[sku], group.values["n"]) for group in best] == [("ink", 5), ("pen", 3)]
+    assert [group.group[sku] for group in orders.aggregate(group_by=sku, order_by=Field(sku).desc(), limit=1)] == [
+        "pen"
+    ]
+
+
 def test_aggregates_set_and_no_ttl(db: borough.Client, docs: Docs, id: str) -> None:
     db.batch_write(docs.ops.put(f"{id}-{n}", {"group": id, "n": n, "odd": n % 2 == 1}) for n in range(5))
     groups = docs.aggregate({"group": id}, group_by=["odd"], select={"n": {"count": True}, "sum": {"sum": "n"}})

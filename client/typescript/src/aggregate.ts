@@ -1,7 +1,7 @@
 /** Counts, sums and extremes of the documents that match, by group. */
 
 import type { Core } from "./call.js";
-import { filterText, type Filter, type Scalar } from "./filter.js";
+import { filterText, orderText, type Filter, type Scalar } from "./filter.js";
 import { isObject, stringifyJson } from "./json.js";
 import { checkOptions, RANGE, READ } from "./options.js";
 import { scope, type SortRange } from "./query.js";
@@ -21,8 +21,15 @@ export interface AggregateOptions<T, S = Select<T>, G = GroupBy<T>> extends Read
    * counts once for each distinct element, or for `null` if it has none.
    */
   groupBy?: G;
-  /** What to compute for each group, under names of your choice. */
+  /**
+   * What to compute for each group, under names of your choice. A path such as `.lines[].qty` stands for all elements.
+   * With the groups `.lines[].sku`, each belongs to the group of its own line.
+   */
   select?: S;
+  /** Names of `select` and fields of `groupBy`. Without it, and where they tie, the groups ascend. */
+  orderBy?: NoInfer<Partial<Record<(keyof S & string) | (ElementOf<G> & string), "asc" | "desc">>>;
+  /** Returns only the first groups, at most 10,000. There may then be far more groups. */
+  limit?: number;
   /** Reads the whole collection instead of an index. */
   scan?: boolean;
   /** Only the items of this id, in a sorted collection. */
@@ -53,12 +60,12 @@ export interface Group<T, S, G extends readonly string[]> {
 }
 
 export function aggregate<T, R>(core: Core, collection: string, options: AggregateOptions<T, unknown, unknown>): Promise<R[]> {
-  checkOptions("aggregate", options, [...READ, ...RANGE, "where", "groupBy", "select", "scan", "partition", "strict"]);
-  const { where, start, end, groupBy, select, scan, strict } = options;
+  checkOptions("aggregate", options, [...READ, ...RANGE, "where", "groupBy", "select", "orderBy", "limit", "scan", "partition", "strict"]);
+  const { where, start, end, groupBy, select, orderBy, limit, scan, strict } = options;
   return send(readCall(core, `aggregate ${collection}`, options), {
     path: `${scope(collection, options)}:aggregate`,
     headers: readHeaders(options),
-    body: stringifyJson({ filter: filterText(where), start, end, groupBy, select, scan, strict }),
+    body: stringifyJson({ filter: filterText(where), start, end, groupBy, select, orderBy: orderText(orderBy), limit, scan, strict }),
     decode({ body }) {
       const items = itemsOf<Data>(body);
       expect(items.every(({ group, values }) => isObject(group) && isObject(values)));

@@ -262,7 +262,7 @@ export class Collection<T, R = AnyReferences> {
     return query(this.#core, this.name, options) as Cursor<Doc<Projected<T, F>> & Expanded<R, X>>;
   }
 
-  /** Computes `select` for each group of the matches, in ascending order of the groups. It needs an index as `query` does. */
+  /** Computes `select` for each group of the matches. It needs an index as `query` does. */
   async aggregate<const S extends Select<T> = Record<never, never>, const G extends GroupBy<T> = []>(
     options: AggregateOptions<T, S, G>,
   ): Promise<Group<T, S, G>[]> {

@@ -337,6 +337,10 @@ test("patterns, times, types and paths select, sort and group, and users' text s
   const rows = groups.map(({ group, values }): [boolean | null, number, unknown] => [group.open, values.n, values.cost]);
   assert.deepEqual(rows, [[null, 1, null], [true, 2, 0.3]]);
   assert.ok(groups.every(({ skipped }) => !skipped));
+  const first = await events.aggregate({ groupBy: ["open"], select: { sku: { max: ".items[].sku" } }, orderBy: { sku: "desc" }, limit: 1 });
+  assert.deepEqual(first, [{ group: { open: true }, values: { sku: "x" } }]);
+  // @ts-expect-error: the order has a name that the groups lack.
+  await assert.rejects(events.aggregate({ groupBy: ["open"], orderBy: { cost: "asc" } }), /neither a name in select/);
   const [titles] = await events.aggregate({ select: { title: { sum: "title" } }, scan: true });
   assert.deepEqual([titles?.values.title, titles?.skipped?.title], [null, 3]);
   await events.put("text", { title: "1250.50" } as never);

@@ -430,6 +430,8 @@ class Collection(Generic[T]):
         *,
         group_by: Iterable[str] = (),
         select: Mapping[str, Aggregation] | None = None,
+        order_by: OrderBy | None = None,
+        limit: int | None = None,
         partition: str = OMITTED,
         start: str | None = None,
         end: str | None = None,
@@ -438,15 +440,17 @@ class Collection(Generic[T]):
         max_stale: Duration | None = None,
         timeout: Duration | None = None,
     ) -> builtins.list[Group]:
-        """Computes the values of `select` for each group of matches, in the groups' order. Without `group_by`, one.
+        """Computes the values of `select` for each group of matches. Without `group_by`, there is one.
 
-        A path such as `.tags[]` in `group_by` counts a document once for each distinct element.
+        The groups ascend, unless `order_by` has names of `select` or fields of `group_by`. `limit` keeps the first.
+        A path such as `.lines[].sku` in `group_by` counts a document once for each distinct element, and one such as
+        `.lines[].qty` in `select` then adds each line to its own group.
         It needs an index as `query` does. Fractions are floats, except for a model's `Decimal` fields, or if the
         client has `decimals=True`.
         """
         fields = [group_by] if isinstance(group_by, str) else list(group_by)
         members = encoded(filter=filter_text(where), groupBy=fields or None, select=select, scan=scan)
-        members |= encoded(start=start, end=end) | _strictness(strict)
+        members |= encoded(start=start, end=end, orderBy=order_text(order_by), limit=limit) | _strictness(strict)
         request = requests.aggregate(self._path(partition), members, wire.freshness(max_stale))
         groups = self._sender.send(request, timeout)
         return [self._codec.with_decimals(group, select or {}) for group in groups]

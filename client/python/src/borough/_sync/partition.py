@@ -58,6 +58,8 @@ class _Query(_Paged, total=False):
 class _Aggregate(_Range, total=False):
     group_by: Iterable[str]
     select: Mapping[str, Aggregation] | None
+    order_by: OrderBy | None
+    limit: int | None
     scan: bool
     strict: bool | None
 
