@@ -9,6 +9,7 @@ mod skim;
 mod spelling_tests;
 
 use std::borrow::Cow;
+use std::iter::repeat_n;
 
 use serde_json::value::RawValue;
 use smallvec::SmallVec;
@@ -107,16 +108,21 @@ pub fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
 /// array. With `[]`, these are the values that the whole path leads to, other than null.
 pub fn elements<'a>(found: Found<'a>, path: &str) -> Option<Vec<&'a str>> {
     let Found::Value(json) = found else { return Some(Vec::new()) };
-    if !has_each(path) {
-        return array(json.as_bytes());
-    }
-    let steps: Vec<_> = steps(path).into_iter().skip_while(|step| *step != Step::Each).collect();
+    let Some(steps) = from_each(path) else { return array(json.as_bytes()) };
     let mut values = Vec::new();
     Outline::new(json.as_bytes()).each(0, &steps, &Work::unlimited(), &mut |json| {
         values.extend((json != "null").then_some(json));
         true
     });
     Some(values)
+}
+
+/// The steps of `path` from its first `[]` on, if it has one.
+fn from_each(path: &str) -> Option<Vec<Step<'_>>> {
+    let mut steps = if is_extended(path) { steps(path) } else { Vec::new() };
+    let first = steps.iter().position(|step| *step == Step::Each)?;
+    steps.drain(..first);
+    Some(steps)
 }
 
 pub(crate) fn array(json: &[u8]) -> Option<Vec<&str>> {
@@ -129,9 +135,9 @@ fn pick_all<'a>(document: &'a [u8], paths: &[&str], work: &Work) -> PerPath<Foun
     let mut names: PerPath<&str> = paths.iter().map(|path| split(path).0).collect();
     names.sort_unstable();
     names.dedup();
-    let mut values: PerPath<Option<&'a str>> = smallvec![None; names.len()];
+    let mut values: PerPath<Option<&'a str>> = repeat_n(None, names.len()).collect();
     let Some(members) = pick(document, &names, &mut values) else {
-        return smallvec![Found::NoObject; paths.len()];
+        return repeat_n(Found::NoObject, paths.len()).collect();
     };
     work.charge(SIBLING, members * paths.len());
     let mut found: PerPath<Found<'a>> = repeat_n(Found::Nothing, paths.len()).collect();

@@ -9,15 +9,15 @@ use std::iter::repeat_n;
 use borough_proto::data::work::{PATH_BYTE, Work};
 
 use super::outline::Outline;
-use super::{Found, PerPath, Picker, Step, array, is_extended, pick_all, steps};
+use super::{Found, PerPath, Picker, Step, array, from_each, is_extended, pick_all, steps};
 
 /// A pass reads a value again for each name of its path, so it serves only paths of up to this many names.
-const PASS_DEPTH_MAX: usize = 3;
+pub(super) const PASS_DEPTH_MAX: usize = 3;
 /// Further searches of the same document use the outline.
 const PASSES_MAX: u8 = 2;
 
 /// Whether a pass can find it.
-pub(super) fn is_shallow(path: &str) -> bool {
+fn is_shallow(path: &str) -> bool {
     !is_extended(path) && path.bytes().filter(|&byte| byte == b'.').count() < PASS_DEPTH_MAX
 }
 
@@ -158,7 +158,11 @@ impl<'a, 'w> Lookup<'a, 'w> {
         }
         let mut visit = |json: &'a str| self.work.decode(json) && (json == "null" || visit(json));
         let Some(outline) = self.outline.get() else {
-            return array(json.as_bytes()).is_some_and(|all| all.into_iter().all(visit));
+            // Only a picker finds a path with `[]` without the outline.
+            return match from_each(path) {
+                Some(rest) => Outline::new(json.as_bytes()).each(0, &rest, self.work, &mut visit),
+                None => array(json.as_bytes()).is_some_and(|all| all.into_iter().all(visit)),
+            };
         };
         // Finding the array has paid for these steps.
         let steps = steps(path);
@@ -257,14 +261,24 @@ mod tests {
         #[test]
         fn a_picker_agrees_with_the_definition(
             body in document(),
-            paths in prop::collection::vec(r"[abc](\.[ab]){0,2}", 1..4),
+            paths in prop::collection::vec(r"[abc](\.[ab]){0,2}|(\.[ab]){1,2}\[\](\.[ab]|\[\]){0,2}", 1..4),
             has_escapes: bool,
         ) {
             // An escape keeps a picker from stopping early.
             let body = if has_escapes { body } else { body.replace(r"\\", "").replace(r#"\""#, "").replace(r"\u0061", "a") };
             let expected: Vec<_> = paths.iter().map(|path| follow(&body, &steps(path))).collect();
-            let found = Lookup::new(body.as_bytes(), &Work::unlimited()).pick(&Picker::new(paths));
-            prop_assert_eq!(found.to_vec(), expected);
+            let work = Work::unlimited();
+            let lookup = Lookup::new(body.as_bytes(), &work);
+            prop_assert_eq!(&lookup.pick(&Picker::new(paths.clone())).to_vec(), &expected);
+            for (path, found) in paths.iter().zip(expected).filter(|(path, _)| has_each(path)) {
+                let mut visited = Vec::new();
+                lookup.elements(path, found, |json| {
+                    visited.push(json);
+                    true
+                });
+                prop_assert_eq!(visited, spread(&body, &steps(path)), "{}", path);
+            }
+            prop_assert!(lookup.outline.get().is_none());
         }
 
         #[test]

@@ -9,8 +9,8 @@ use std::iter::repeat_n;
 
 use memchr::memmem::Finder;
 
-use super::lookup::is_shallow;
-use super::{Found, PerPath, skim, split};
+use super::lookup::PASS_DEPTH_MAX;
+use super::{Found, PerPath, Step, skim, steps};
 
 /// Searching for more names would take longer than parsing.
 const SEARCHED_NAMES_MAX: usize = 4;
@@ -39,13 +39,20 @@ struct Member {
     finder: Finder<'static>,
     /// The positions of the paths that end here.
     ending: Vec<usize>,
+    /// Of those whose first `[]` goes through it.
+    spreading: Vec<usize>,
     inner: Wanted,
 }
 
 impl Picker {
     pub fn new(paths: Vec<String>) -> Self {
-        let is_served = !paths.is_empty() && paths.iter().all(|path| is_shallow(path));
-        let top = is_served.then(|| Wanted::new(paths.iter().map(String::as_str).enumerate().collect()));
+        let all: Vec<_> = paths.iter().map(|path| steps(path)).collect();
+        let is_served = |steps: &Vec<Step<'_>>| {
+            let names = steps.iter().take_while(|step| matches!(step, Step::Member(_))).count();
+            (1..=PASS_DEPTH_MAX).contains(&names) && steps.get(names).is_none_or(|step| *step == Step::Each)
+        };
+        let top = (!all.is_empty() && all.iter().all(is_served))
+            .then(|| Wanted::new(all.iter().map(Vec::as_slice).enumerate().collect()));
         Self { paths, top }
     }
 
@@ -63,23 +70,26 @@ impl Picker {
 }
 
 impl Wanted {
-    /// `paths` has the position of each, and what is left of it.
-    fn new(paths: Vec<(usize, &str)>) -> Self {
-        let mut by_name = BTreeMap::<_, Vec<(usize, Option<&str>)>>::new();
-        for &(position, path) in &paths {
-            let (name, rest) = split(path);
-            by_name.entry((name.len(), name)).or_default().push((position, rest));
+    /// `paths` has the position of each, and the steps that are left of it. It takes those that go on with a member.
+    fn new(paths: Vec<(usize, &[Step<'_>])>) -> Self {
+        let (mut by_name, mut entering) =
+            (BTreeMap::<(usize, &str), Vec<(usize, &[Step<'_>])>>::new(), Vec::new());
+        for (position, steps) in paths {
+            if let [Step::Member(name), rest @ ..] = steps {
+                by_name.entry((name.len(), &**name)).or_default().push((position, rest));
+                entering.push(position);
+            }
         }
-        let members = by_name.into_iter().map(|((_, name), own)| Member {
-            name: name.to_owned(),
-            finder: Finder::new(&format!("\"{name}\"")).into_owned(),
-            ending: own.iter().filter(|(_, rest)| rest.is_none()).map(|&(position, _)| position).collect(),
-            inner: Self::new(own.iter().filter_map(|&(position, rest)| Some((position, rest?))).collect()),
-        });
-        Self {
-            members: members.collect(),
-            entering: paths.into_iter().map(|(position, _)| position).collect(),
+        let mut members = Vec::new();
+        for ((_, name), own) in by_name {
+            let followed_by = |next: Option<&Step<'static>>| -> Vec<usize> {
+                own.iter().filter(|(_, rest)| rest.first() == next).map(|&(position, _)| position).collect()
+            };
+            let (ending, spreading) = (followed_by(None), followed_by(Some(&Step::Each)));
+            let finder = Finder::new(&format!("\"{name}\"")).into_owned();
+            members.push(Member { name: name.to_owned(), finder, ending, spreading, inner: Self::new(own) });
         }
+        Self { members, entering }
     }
 
     fn pick<'a>(&self, object: &'a [u8], found: &mut [Found<'a>]) {
@@ -101,8 +111,10 @@ impl Wanted {
         }
         for (member, value) in self.members.iter().zip(values.iter()) {
             let Some(value) = value.filter(|value| *value != b"null") else { continue };
-            if !member.ending.is_empty() {
-                set(found, &member.ending, std::str::from_utf8(value).map_or(Found::NoObject, Found::Value));
+            if !member.ending.is_empty() || !member.spreading.is_empty() {
+                let json = std::str::from_utf8(value).map_or(Found::NoObject, Found::Value);
+                set(found, &member.ending, json);
+                set(found, &member.spreading, if value.starts_with(b"[") { json } else { Found::NoObject });
             }
             if !member.inner.entering.is_empty() {
                 member.inner.pick(value, found);
