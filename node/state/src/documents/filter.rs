@@ -1,4 +1,5 @@
-//! The units of writes by filter. Their sender has found the documents, and apply tests those that have changed since.
+//! The units of writes by filter. Their sender has found the documents, and apply tests those that it has not read
+//! at their current versions.
 //!
 //! Apply decides where such a unit ends, so these limits are part of the data format (I5).
 

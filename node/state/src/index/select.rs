@@ -576,6 +576,20 @@ impl Merge {
             self.add(shard, rank, None, Bytes::new());
             return Ok(());
         }
+        let is_proven = record.is_none() && tested == 0 && self.fold.is_none() && select.words.is_none();
+        if select.keys_only && is_proven && self.reply.checks.iter().all(|check| check.is_present) {
+            let key = keys::scoped(keys::DOCUMENT, scan.collection, rest);
+            let (id, sort) =
+                keys::parse_document_key(&key).ok_or_else(|| damaged("document key", &"it is malformed"))?;
+            let (id, sort, body) = (id.to_owned(), sort.map(str::to_owned), Bytes::from_static(b"{}"));
+            self.add(
+                shard,
+                rank,
+                Some(wire::Document { id, sort, body, ..Default::default() }),
+                Bytes::new(),
+            );
+            return Ok(());
+        }
         let overflows = record.is_none()
             && self.selector.words().is_some()
             && key.strip_suffix(rest).is_some_and(is_overflow);

@@ -178,6 +178,10 @@ impl WriteMany {
         if cursor.is_later {
             selection.continue_write();
         }
+        // Apply reads each document anyway, and can test it. The checks of keys need the stored ones.
+        selection.select.keys_only = map.has(Feature::WritesByFilter)
+            && selection.select.fields.is_empty()
+            && selection.key_doubt.is_none();
         if selection.scans() && cursor.first_hash > 0 {
             // The ranks of a scan start with the hash.
             selection.after.get_or_insert_with(|| Bytes::copy_from_slice(&cursor.first_hash.to_be_bytes()));

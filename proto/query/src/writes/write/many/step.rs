@@ -20,7 +20,7 @@ const STEP_MATCHES_MAX: usize = PAGE_SIZE_MAX as usize;
 /// The blocked deletions that a step remembers. The others are found again.
 const BLOCKED_MAX: usize = 2 * STEP_MATCHES_MAX;
 
-/// A document that matched at this version.
+/// A document that matched at this version, or 0 if only its index row was read.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct Match {
     #[prost(string, tag = "1")]
