@@ -174,6 +174,13 @@ def refused_writes() -> Iterator[Request]:
     yield post(f"/v1/cards/{USER}:deleteAll", {}, 409)
     yield post(f"/v1/folders/{USER}:deleteAll", {}, 403)
     yield post(f"/v1/partitions/{USER}:deleteAll", {}, 403)
+    yield post(f"/v1/cards/{USER}:deleteMany", {}, 409)
+    yield post(f"/v1/folders/{USER}:deleteMany", {}, 403)
+    yield post(f"/v1/cards/{USER}:updateMany", {"update": {"set": {"file": "none"}}}, 409)
+    yield post(f"/v1/notes/{USER}:updateMany", {"filter": "missing != true", "update": {}}, 400)
+    for scope in "notes", "notes/bob", "notes/nobody":
+        yield post(f"/v1/{scope}:updateMany", {"scan": True, "update": {}}, 403)
+        yield post(f"/v1/{scope}:deleteMany", {"scan": True}, 403)
 
 
 def writes() -> Iterator[Request]:

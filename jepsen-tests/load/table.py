@@ -350,8 +350,28 @@ class Table:
             wait_for("the erasure", lambda: self.admin("POST", erased, {"erase": True})["done"])
             fill("gone")
 
+        def by_filter(template: str, key: str, caller: Callable[..., Request]) -> dict[str, Route]:
+            def post(collection: str, method: str, body: dict[str, Any]) -> Request:
+                return caller("POST", f"/v1/{collection}{key}:{method}", {"scan": True, "strict": False} | body)
+
+            touch = {"update": {"set": {"touched": True}}}
+            deletion = post("scratch-items", "deleteMany", {})
+            return {
+                f"POST /v1/{template}:updateMany": heavy(
+                    post("rows", "updateMany", touch),
+                    post("text-items", "updateMany", touch | {"filter": self.patterns}),
+                    post("scratch-items", "updateMany", {"filter": 'sort = "0"', "update": {"merge": self.text}}),
+                    before=lambda: fill(HEAVY_USER),
+                ),
+                f"POST /v1/{template}:deleteMany": heavy(
+                    replace(deletion, body=deletion.body.ljust(self.most(BATCH_BYTES))), before=lambda: fill(HEAVY_USER)
+                ),
+            }
+
         erased = "/v1/partitions/gone:deleteAll"
         return {
+            **by_filter("{collection}", "", self.app),
+            **by_filter("{collection}/{id}", f"/{HEAVY_USER}", self.user),
             # An end user can create only one id, and an application any number. The time to live bounds their space.
             "POST /v1/{collection}": heavy(
                 self.user("POST", "/v1/scratch", self.text, self.text_bytes),

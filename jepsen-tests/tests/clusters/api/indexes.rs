@@ -13,6 +13,7 @@ mod escapes;
 mod expand;
 mod global;
 mod long;
+pub mod many;
 mod moments;
 mod paths;
 mod queries;

@@ -41,6 +41,8 @@ enum Need {
     Write,
     /// `Read` and `Write`.
     Both,
+    /// `ReadAll` and `WriteAll`.
+    BothAll,
     /// `Write` in every collection.
     WriteAll,
     Admin,
@@ -55,8 +57,8 @@ enum Need {
 }
 
 use Need::{
-    Admin, AnyToken, Both, Consume, Credentials, Monitor, Nothing, Progress, Read, ReadAll, Schema, Status,
-    Write, WriteAll,
+    Admin, AnyToken, Both, BothAll, Consume, Credentials, Monitor, Nothing, Progress, Read, ReadAll, Schema,
+    Status, Write, WriteAll,
 };
 
 /// What the operation at `path` below `/admin/v1/` needs.
@@ -91,6 +93,10 @@ fn cases(method: &str, path: &str) -> Result<Vec<(Need, Value)>> {
             return Ok(vec![(Write, json!({})), (Both, json!({"if": "n != 0"}))]);
         }
         ("post", "/{id}:deleteInSteps" | "/{id}/{sort}:deleteInSteps") => (Write, json!({})),
+        ("post", ":updateMany") => (BothAll, json!({"scan": true, "update": {}})),
+        ("post", "/{id}:updateMany") => (Both, json!({"update": {}})),
+        ("post", ":deleteMany") => (BothAll, json!({"scan": true})),
+        ("post", "/{id}:deleteMany") => (Both, json!({})),
         ("post", "/{id}:deleteAll") => return Ok(vec![(Write, json!({})), (Write, json!({"erase": true}))]),
         ("post", "/v1/partitions/{id}:deleteAll") => {
             return Ok(vec![(WriteAll, json!({})), (WriteAll, json!({"erase": true}))]);
@@ -227,6 +233,7 @@ async fn every_operation_allows_exactly_the_callers_of_its_rule() -> Result<()> 
             let expected = match need == Nothing
                 || (need == Credentials && is_valid)
                 || (need == Both && allowed.contains(&Read) && allowed.contains(&Write))
+                || (need == BothAll && allowed.contains(&ReadAll) && allowed.contains(&WriteAll))
                 || allowed.contains(&need)
             {
                 // Admin requests have no body here, so some are invalid.
@@ -332,6 +339,7 @@ async fn a_deletion_needs_the_rights_of_its_cascades(open: &Http, http: &Http) -
         http.delete("/v1/users/42"),
         http.post("/v1/users/42:deleteAll", &json!({})),
         http.post("/v1/users/42:deleteInSteps", &json!({})),
+        http.post("/v1/users/42:deleteMany", &json!({})),
         http.post("/v1/users:batchWrite", &json!({"writes": [{"delete": {"id": "42"}}]})),
         http.post("/v1/partitions/42:transact", &json!({"ops": [{"collection": "users", "delete": true}]})),
     ] {

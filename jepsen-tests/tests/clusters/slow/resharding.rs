@@ -8,6 +8,7 @@ mod hot;
 mod large;
 mod local;
 mod long;
+mod many;
 mod shrinking;
 mod small;
 mod tokens;

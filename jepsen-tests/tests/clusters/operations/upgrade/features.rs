@@ -47,6 +47,15 @@ async fn features_work_through_an_upgrade_and_a_rollback() -> Result<()> {
     .await
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary in JEPSEN_OTHER_BIN"]
+async fn a_new_router_writes_by_filter_on_released_nodes() -> Result<()> {
+    let released = Some(binary::named("JEPSEN_OTHER_BIN").context("JEPSEN_OTHER_BIN is not set")?);
+    let mut cluster = Cluster::start(Options { shards: 2, binary: released, ..Options::steady() }).await?;
+    cluster.router = Router::start(cluster.dir(), "new-router", &cluster.seeds()).await?;
+    Box::pin(crate::api::indexes::many::all_cases(&cluster)).await
+}
+
 /// Defines and writes through one router, and reads through the other.
 async fn use_features(http: &Http, other: &Http, name: &str) -> Result<()> {
     http.create_collection(name, &json!({"maxPartitionBytes": 200})).await?;
