@@ -2,6 +2,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod builds;
 mod forwarding;
 mod growing;
 mod hot;
