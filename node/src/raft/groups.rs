@@ -461,15 +461,18 @@ impl Groups {
 
     /// The first replica that stopped by itself, and why.
     pub fn failure(&self) -> Option<(GroupId, String)> {
-        let failed = |group: Arc<Group>| {
-            let failure = group.failure()?;
-            if let Err(error @ WalError::Damaged(_)) = self.wal.group(group.replica) {
-                group.state.damage.set(&error);
-            }
-            // A replica that damage has stopped is set aside instead.
-            group.state.damage.get().is_none().then_some((group.group, failure))
-        };
-        self.all().into_iter().find_map(failed)
+        self.all().iter().find_map(|group| Some((group.group, self.failure_of(group)?)))
+    }
+
+    pub(super) fn failure_of(&self, group: &Arc<Group>) -> Option<String> {
+        let failure = group.failure()?;
+        // It may have been stopped on purpose since it was listed. `stop` unlists it first.
+        self.replica(group.replica).filter(|running| Arc::ptr_eq(running, group))?;
+        if let Err(error @ WalError::Damaged(_)) = self.wal.group(group.replica) {
+            group.state.damage.set(&error);
+        }
+        // A replica that damage has stopped is set aside instead.
+        group.state.damage.get().is_none().then_some(failure)
     }
 
     /// Stops a replica for good and removes its data.

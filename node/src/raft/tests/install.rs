@@ -180,6 +180,21 @@ fn snapshot_whose_position_differs_from_its_header_is_refused() {
 }
 
 #[test]
+fn a_replica_that_is_removed_during_the_check_has_not_failed() {
+    runtime().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let wal = open_wal(&dir.path().join("log"));
+        let groups = groups(&wal, &engine(None, dir.path()));
+        let machine = ShardMachine::new(ReplicaId(1), Arc::new(Cache::new(1 << 20)));
+        let listed = groups.open(GroupId(1), ReplicaId(1), machine).await.unwrap();
+        groups.remove(ReplicaId(1)).await.unwrap();
+        assert!(listed.failure().is_some(), "Raft reports its shutdown like a failure");
+        assert_eq!(groups.failure_of(&listed), None);
+        wal.close();
+    });
+}
+
+#[test]
 fn removing_one_replica_keeps_anothers_staged_snapshot() {
     runtime().block_on(async {
         let dir = tempfile::tempdir().unwrap();
