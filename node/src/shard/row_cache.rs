@@ -185,6 +185,11 @@ impl View for Cached<'_> {
 
     fn visit(&self, range: KeyRange, reverse: bool, visitor: Visitor<'_>) -> Visited {
         let mut rows = match self.cached_rows(range, reverse) {
+            // Rows from the middle of a long scan would only replace those that queries start with.
+            Ok(rows) if self.on_miss == OnMiss::FillRows && rows.unread.is_empty() => {
+                let range = (Bound::Included(rows.low.clone()), Bound::Excluded(rows.high.clone()));
+                return self.engine_visit(range, reverse, visitor);
+            }
             Ok(rows) => rows,
             Err(range) => return self.engine_visit(range, reverse, visitor),
         };

@@ -37,9 +37,9 @@ impl Fixture {
     }
 
     /// Checks a visit of all rows.
-    fn visit(&self, range: &KeyRange, reverse: bool) {
+    fn visit(&self, range: &KeyRange, reverse: bool, on_miss: OnMiss) {
         let (Self { cache, rows, space }, engine_reads) = (self, &AtomicU64::new(0));
-        let cached = Cached { cache, rows, space, on_miss: OnMiss::Fill, engine_reads };
+        let cached = Cached { cache, rows, space, on_miss, engine_reads };
         let mut expected = space.scan(range.clone(), reverse).map(Result::unwrap);
         let visited = cached.visit(range.clone(), reverse, &mut |key, value| {
             assert_eq!(expected.next(), Some((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value))));
@@ -120,7 +120,8 @@ fn scans_see_every_change() {
                     fixture.engine_reads(&range, reverse, random.random_range(0..20));
                 }
                 if random.random_bool(0.2) {
-                    fixture.visit(&range, reverse);
+                    fixture.visit(&range, reverse, OnMiss::FillRows);
+                    fixture.visit(&range, reverse, OnMiss::Fill);
                 }
             }
         }
