@@ -13,13 +13,12 @@ use std::time::Duration;
 use borough_net::load::memory::{Amount, Reservation, Rule};
 use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
 use borough_node_storage::store::{Batch, StoreError};
-use borough_proto::limits::{DEADLINE_MAX, MOMENT_BYTES_MAX};
+use borough_proto::limits::MOMENT_BYTES_MAX;
 use borough_proto::wire;
 use borough_state::index::{Replaced, may_expire_between};
 use borough_state::txn::Table;
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::index_scan::lacks_index;
@@ -27,6 +26,8 @@ use super::{Clock, Shard, ShardReadError, Wait};
 
 /// The most moments of one shard. Each costs every write a little (I8).
 const MOMENTS_MAX: usize = 1024;
+/// How long a moment waits for its caller's next request. Meanwhile it costs writes and memory.
+const IDLE_MAX: Duration = Duration::from_secs(5);
 /// Memory is reserved in steps of this size.
 const RESERVED_STEP_BYTES: usize = 64 << 10;
 
@@ -46,8 +47,6 @@ pub(crate) struct Moment {
     reservation: Mutex<Reservation>,
     is_lost: AtomicBool,
     reads_left: AtomicU32,
-    is_kept: AtomicBool,
-    keep_until: Instant,
     /// No further request will use it.
     ended: CancellationToken,
 }
@@ -113,8 +112,7 @@ impl Moment {
         if self.is_lost.load(Ordering::Acquire) { Err(ShardReadError::NoMoment) } else { Ok(()) }
     }
 
-    /// Marks `reply` as one of this moment. The first time that further requests may follow, it returns a task that keeps
-    /// the moment for them.
+    /// Marks `reply` as one of this moment. If further requests may follow, it returns a task that keeps the moment for them.
     pub(crate) fn sign(
         self: Arc<Self>,
         reply: &mut wire::IndexScanReply,
@@ -124,11 +122,8 @@ impl Moment {
             self.ended.cancel();
             return None;
         }
-        if self.is_kept.swap(true, Ordering::Relaxed) {
-            return None;
-        }
         Some(async move {
-            let _timed_out = tokio::time::timeout_at(self.keep_until, self.ended.cancelled()).await;
+            let _timed_out = tokio::time::timeout(IDLE_MAX, self.ended.cancelled()).await;
         })
     }
 }
@@ -195,8 +190,6 @@ impl Shard {
             reservation: Mutex::new(reservation),
             is_lost: AtomicBool::new(false),
             reads_left: AtomicU32::new(wanted.reads),
-            is_kept: AtomicBool::new(false),
-            keep_until: Instant::now() + Duration::from_millis(wanted.keep_ms.into()).min(DEADLINE_MAX),
             ended: CancellationToken::new(),
         });
         all.push(Arc::downgrade(&moment));

@@ -1,9 +1,7 @@
 //! Keeps a walk at one moment of each shard: names the moments in its requests, and notices when a reply has another.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use borough_proto::text::units::millis_u32;
 use borough_proto::{NodeId, ShardId, wire};
 
 use super::{ForwardError, Why, failure};
@@ -37,10 +35,9 @@ impl Moments {
         Self { id: rand::random(), shards, restarts: 0, lost: ShardId(0) }
     }
 
-    /// For a walk that has so much time `left`.
-    pub fn request(&self, shard: ShardId, left: Duration) -> wire::Moment {
+    pub fn request(&self, shard: ShardId) -> wire::Moment {
         let reads = self.shards.get(&shard).map_or(1, |known| known.reads);
-        wire::Moment { id: self.id, reads, keep_ms: millis_u32(left) }
+        wire::Moment { id: self.id, reads }
     }
 
     /// The node that all legs in `shard` ask first. `any` chooses it.

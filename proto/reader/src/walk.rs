@@ -199,7 +199,7 @@ impl<C: ReadContext> Reader<'_, C> {
         for leg in &due {
             let mut scan = leg.request(asked, walk.stretch, &prepare);
             if let Some((moments, _)) = &mut walk.moments {
-                scan.moment = Some(Box::new(moments.request(leg.shard, self.deadline - started)));
+                scan.moment = Some(Box::new(moments.request(leg.shard)));
                 // Other reads go to the leader anyway.
                 nodes.push(self.context.freshness(leg.shard).and_then(|freshness| {
                     let any = || Some(self.forwarder.node_for(leg.shard, Some(&freshness), |_| false)?.0);

@@ -14,7 +14,7 @@ fn scan() -> wire::IndexScan {
 }
 
 async fn moment(alone: &Alone, id: u64, now_ms: u64, budget: &Arc<MemoryBudget>) -> Arc<Moment> {
-    let wanted = wire::Moment { id, reads: 1, keep_ms: 1000 };
+    let wanted = wire::Moment { id, reads: 1 };
     alone.shard.moment(&wanted, &scan(), now_ms, WAIT, || budget.reservation(0)).await.unwrap()
 }
 
@@ -65,7 +65,7 @@ async fn a_moment_lasts_through_its_requests_and_no_longer() {
     let mut reply = round(&alone, &abandoned, None).await.unwrap();
     alone.node.tasks.spawn(abandoned.sign(&mut reply).unwrap());
     assert_ne!(reply.moment, stamps[0]);
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    tokio::time::sleep(2 * IDLE_MAX).await;
     assert!(alone.shard.machine.moments.0.lock().iter().all(|moment| moment.strong_count() == 0));
     alone.end().await;
 }
