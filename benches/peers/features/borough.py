@@ -157,6 +157,7 @@ class Rest(Local):
                 return [link.send("GET", f"{path}:count", matches)["count"]]
             case "aggregate":
                 body = matches | {"groupBy": call.get("group_by"), "select": call["select"]}
+                body |= {"orderBy": order(call), "limit": call.get("limit")}
                 return link.items("POST", f"{path}:aggregate", body)
             case "update_many" | "delete_many":
                 body = matches | {"update": addition(call) if "field" in call else None}

@@ -110,6 +110,7 @@ def queries(scale: float) -> Iterator[Case]:
     large = Collection(data.manifests(20), int(400 * scale))
     newest: Json = {"order_by": "seq", "descending": True, "limit": 20}
     heaviest, everything = newest | {"order_by": "weight"}, ("seq", ">=", 0)
+    top = newest | {"order_by": "load", "limit": 10}
     load = {"n": {"count": True}, "load": {"sum": "weight"}, "last": {"max": "seq"}}
 
     def among_depots(random: Random, _: int) -> Json:
@@ -134,6 +135,8 @@ def queries(scale: float) -> Iterator[Case]:
         "sort": query(scan=True, **heaviest),
         "aggregate-few-groups": aggregate(group_by=["carrier"], select=load),
         "aggregate-many-groups": aggregate(group_by=["depot"], select=load),
+        "aggregate-top-of-all": aggregate(group_by=["tracking"], select={"load": {"sum": "weight"}}, **top),
+        "aggregate-top-items": aggregate(group_by=[".items[].sku"], select={"load": {"sum": ".items[].qty"}}, **top),
         # A query can skip about 100,000 rows.
         "deep-page": query(everything, order_by="seq", skip=min(count // 3, 90_000), limit=20),
         "export": op("export"),

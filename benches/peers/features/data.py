@@ -15,7 +15,9 @@ Json = dict[str, Any]
 DEPOTS, CARRIERS, LABELS, ITEMS_PER_TRIP = 4000, 25, 1500, 500
 STATES = ("booked", "sorted", "loaded", "delivered", "returned", "lost")
 # The fields that hold numbers. The others hold text.
-NUMBERS = {"seq", "edits", "weight", "wave"}
+NUMBERS = {"seq", "edits", "weight", "wave", ".items[].qty"}
+# The start of a path to the elements of an array.
+ITEMS = ".items[]."
 TEXT_FIELDS = ("title", "text")
 
 LETTERS = Random(0)

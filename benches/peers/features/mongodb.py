@@ -9,7 +9,7 @@ from typing import Any
 import pymongo
 
 import cluster
-from features.data import Index, Json
+from features.data import ITEMS, Index, Json
 from features.system import Local, System, Table
 from processes import Servers, listens
 
@@ -24,6 +24,21 @@ def build(documents: Any, index: Index) -> None:
     kind = pymongo.TEXT if index.kind == "words" else pymongo.ASCENDING
     options = {"default_language": "none"} if index.kind == "words" else {"unique": index.kind == "unique"}
     documents.create_index([(field, kind) for field in index.fields], **options)
+
+
+def aggregate(documents: Any, call: Json, where: Json, order: Json | None) -> list[Json]:
+    def path(field: str) -> str:
+        return "$" + field.replace(ITEMS, "items.")
+
+    fields = call.get("group_by", [])
+    group: Json = {"_id": {f"key{number}": path(field) for number, field in enumerate(fields)}}
+    for name, value in call["select"].items():
+        [(function, field)] = value.items()
+        group[name] = {"$sum": 1} if field is True else {f"${function}": path(field)}
+    items = [{"$unwind": "$items"}] * any(field.startswith(ITEMS) for field in fields)
+    top = [{"$sort": order | {"_id": 1}}, {"$limit": call["limit"]}] if order else []
+    groups = documents.aggregate([{"$match": where}, *items, {"$group": group}, *top])
+    return [{"group": dict(zip(fields, found.pop("_id").values(), strict=True)), "values": found} for found in groups]
 
 
 class Pymongo(Local):
@@ -60,12 +75,7 @@ class Pymongo(Local):
             case "count":
                 return [documents.count_documents(where)]
             case "aggregate":
-                group: Json = {"_id": {field: f"${field}" for field in call.get("group_by", [])}}
-                for name, value in call["select"].items():
-                    [(function, field)] = value.items()
-                    group[name] = {"$sum": 1} if field is True else {f"${function}": f"${field}"}
-                groups = documents.aggregate([{"$match": where}, {"$group": group}])
-                return [{"group": found.pop("_id"), "values": found} for found in groups]
+                return aggregate(documents, call, where, order)
             case "put":
                 documents.replace_one(where, call["document"], upsert=True)
             case "batch_write":

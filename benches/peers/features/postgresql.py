@@ -10,7 +10,7 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 import postgres
-from features.data import NUMBERS, TEXT_FIELDS, Index, Json
+from features.data import ITEMS, NUMBERS, TEXT_FIELDS, Index, Json
 from features.system import ROOT, Commands, Driver, Local, System, Table, lines
 from processes import Servers
 
@@ -38,8 +38,8 @@ Statement = tuple[str, list[Any]]
 
 
 def column(field: str) -> str:
-    *parents, last = field.split(".")
-    path = " -> ".join(["t.doc", *(f"'{parent}'" for parent in parents)])
+    *parents, last = field.removeprefix(ITEMS).split(".")
+    path = " -> ".join(["item" if field.startswith(ITEMS) else "t.doc", *(f"'{parent}'" for parent in parents)])
     return f"(({path} -> '{last}')::numeric)" if field in NUMBERS else f"({path} ->> '{last}')"
 
 
@@ -99,9 +99,10 @@ class Sql:
             tests.append(f"t.id IN ({', '.join(map(self.bind, keys))})")
         return f"WHERE {' AND '.join(tests)}" if tests else ""
 
-    def order(self, key: str) -> str:
-        """The clauses after a query's `WHERE`."""
-        text = f"ORDER BY {key}{' DESC' * self.call.get('descending', False)}" if key else ""
+    def order(self, key: str, *ties: str) -> str:
+        """The last clauses of a query."""
+        keys = [key + " DESC" * self.call.get("descending", False), *ties]
+        text = f"ORDER BY {', '.join(keys)}" if key else ""
         return f"{text} LIMIT {self.call.get('limit', 'ALL')} OFFSET {self.call.get('skip', 0)}"
 
     def query(self) -> str:
@@ -120,8 +121,10 @@ class Sql:
             for name, value in self.call["select"].items()
             for function, field in value.items()
         }
-        rest = f"{self.where()} GROUP BY {', '.join(groups.values()) or '()'}"
-        return f"SELECT {pairs({'group': pairs(groups), 'values': pairs(values)})} FROM {self.table.name} t {rest}"
+        items = ", jsonb_array_elements(t.doc -> 'items') item" * any(field.startswith(ITEMS) for field in groups)
+        order = self.order(values.get(self.call.get("order_by", ""), ""), *groups.values())
+        rest = f"{self.table.name} t{items} {self.where()} GROUP BY {', '.join(groups.values()) or '()'} {order}"
+        return f"SELECT {pairs({'group': pairs(groups), 'values': pairs(values)})} FROM {rest}"
 
     def statements(self) -> list[Statement]:
         call, name = self.call, self.table.name

@@ -419,7 +419,8 @@ async fn query(documents: &Collection<Value>, call: &Call) -> Result<Value> {
 async fn aggregate(documents: &Collection<Value>, call: &Call) -> Result<Value> {
     let group_by: Vec<_> = call.group_by.iter().map(String::as_str).collect();
     let select: Vec<_> = call.select.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
-    Ok(json!(search(documents, call).aggregate(&group_by, &select).await?))
+    let search = with!(search(documents, call), group_limit: call.limit);
+    Ok(json!(search.aggregate(&group_by, &select).await?))
 }
 
 async fn watch(documents: &Collection<Value>, call: &Call) -> Result<Value> {

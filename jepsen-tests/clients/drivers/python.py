@@ -90,6 +90,10 @@ def where(call: Call) -> Any:
     return functools.reduce(operator.and_, conditions) if conditions else None
 
 
+def order(call: Call) -> Any:
+    return borough.Field(call["order_by"]).desc() if call.get("descending") else call.get("order_by")
+
+
 def given(call: Call, *names: str) -> dict[str, Any]:
     return {name: call[name] for name in names if name in call}
 
@@ -145,13 +149,13 @@ async def run(client: Client, call: Call) -> Any:
             listing = scope.list(reverse=call.get("descending", False), page_size=call.get("page_size"))
             return [item.data for item in await done(listing.all())]
         case "query":
-            order = borough.Field(call["order_by"]).desc() if call.get("descending") else call.get("order_by")
             options = given(call, "page_size", "limit", "skip", "scan", "expand")
-            query = documents.query(where(call), order_by=order, **options)
+            query = documents.query(where(call), order_by=order(call), **options)
             items = await done((query.select(*call["fields"]) if "fields" in call else query).all())
             return [[item.data, item.expanded] if "expand" in call else item.data for item in items]
         case "aggregate":
-            groups = await done(documents.aggregate(where(call), **given(call, "group_by", "select", "scan")))
+            options = given(call, "group_by", "select", "limit", "scan")
+            groups = await done(documents.aggregate(where(call), order_by=order(call), **options))
             return [{"group": one.group, "values": one.values} for one in groups]
         case "count":
             return await done(documents.count(where(call)))

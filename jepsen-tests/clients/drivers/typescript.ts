@@ -125,6 +125,10 @@ function filter({ where = [] }: Call): Filter<Data> {
   return borough.and<Data>(...(terms as Filter<Data>[]));
 }
 
+function order({ order_by: field, descending }: Call) {
+  return field === undefined ? {} : ({ [field]: descending ? "desc" : "asc" } as const);
+}
+
 async function run(client: borough.Borough, call: Call): Promise<unknown> {
   const { id = "", field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
   const key = keyOf(call);
@@ -189,15 +193,14 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
       return (await documents.list({ ...partition, pageSize }).toArray()).map(({ data }) => data);
     }
     case "query": {
-      const direction = call.descending ? "desc" : "asc";
-      const orderBy = call.order_by === undefined ? {} : ({ [call.order_by]: direction } as const);
+      const orderBy = order(call);
       const { limit, skip, scan = false, fields, expand } = call;
       const query = documents.query({ where: filter(call), orderBy, pageSize, limit, skip, scan, fields, expand });
       return (await query.toArray()).map(({ data, expanded }) => (expand ? [data, expanded] : data));
     }
     case "aggregate": {
-      const { group_by: groupBy = [], select = {}, scan = false } = call;
-      return documents.aggregate({ where: filter(call), groupBy, select, scan });
+      const { group_by: groupBy = [], select = {}, limit, scan = false } = call;
+      return documents.aggregate({ where: filter(call), groupBy, select, orderBy: order(call), limit, scan });
     }
     case "count":
       return documents.count(filter(call));
