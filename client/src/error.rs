@@ -387,11 +387,12 @@ impl Error {
         }
     }
 
-    /// The error of a [`WriteMany`](crate::WriteMany) that this has stopped after `count` documents.
-    pub(crate) fn stopping(self, count: u64) -> Self {
+    /// The error of a [`WriteMany`](crate::WriteMany) that this has stopped after `count` documents, or more if
+    /// that is in doubt.
+    pub(crate) fn stopping(self, count: u64, is_in_doubt: bool) -> Self {
         let named = self.problem().and_then(|problem| problem.stopped_at.as_ref());
         let stopped_at = named.map(|key| ItemKey { id: key.id.clone(), sort: key.sort.clone() });
-        if count > 0 || self.outcome() != Outcome::NotApplied {
+        if count > 0 || is_in_doubt || self.outcome() != Outcome::NotApplied {
             return Self::Incomplete { count, stopped_at, source: Box::new(self) };
         }
         match self.refusal().filter(|_| stopped_at.is_some()) {

@@ -143,7 +143,9 @@ class Run:
         expect(write.problem, None, write)
         matches = meaning.matches(query)
         found = self.keys(f"SELECT id, sort FROM {matches}")
-        overwritten = self.random.sample(found, min(len(found), self.random.choice([0, 0, 5])))
+        # A deletion reads an index page by page, so it may miss a document that others move.
+        most = self.random.choice([0, 0, 5]) if update or query.scan else 0
+        overwritten = self.random.sample(found, min(len(found), most))
         if overwritten:
             self.overwrite(overwritten)
         action = f"UPDATE documents SET document = {changed(update)}" if update else "DELETE FROM documents"

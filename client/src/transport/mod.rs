@@ -329,17 +329,24 @@ impl Transport {
         either!(self.delete_all(call, collection, id, request))
     }
 
-    /// Finds the matches of a write by filter, which changes nothing, or runs one of its steps.
+    /// Finds the matches of a write by filter, which changes nothing, or runs one of its steps. Also returns
+    /// whether an earlier attempt may have come further than the one that was answered.
     pub async fn write_many(
         &self,
         call: &Call,
         collection: &str,
         partition: Option<&str>,
         request: &http_api::WriteManyRequest,
-    ) -> Result<http_api::WriteManyReply> {
+    ) -> Result<(http_api::WriteManyReply, bool)> {
         check_scope(call, collection, partition)?;
         let _writing = call.cache.as_deref().filter(|_| request.step.is_some()).map(Cache::writing_any);
-        either!(self.write_many(call, collection, partition, request))
+        match self {
+            Self::Rest(rest) => rest.write_many(call, collection, partition, request).await,
+            #[cfg(feature = "direct")]
+            Self::Direct(direct) => {
+                Ok((direct.write_many(call, collection, partition, request).await?, false))
+            }
+        }
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {

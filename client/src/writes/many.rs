@@ -59,9 +59,12 @@ impl WriteMany {
         let mut request = first_request(&search, edit, ttl)?;
         let Search { core, mut call, collection, partition, .. } = search;
         let (mut count, mut steps, mut warned) = (0_u64, Vec::<String>::new(), HashSet::<String>::new());
+        let mut is_in_doubt = false;
         loop {
             let sent = core.data().write_many(&call, &collection, partition.as_deref(), &request);
-            let reply = Box::pin(sent).await.map_err(|error| error.stopping(count))?;
+            let (reply, follows_unknown) =
+                Box::pin(sent).await.map_err(|error| error.stopping(count, is_in_doubt))?;
+            is_in_doubt |= follows_unknown;
             count += reply.count;
             reply.warnings.into_iter().filter(|warning| warned.insert(warning.clone())).for_each(&mut warn);
             // New steps come before those that wait.

@@ -51,6 +51,8 @@ async function writeMany<T>(core: Core, name: string, verb: string, where: Filte
   const path = `${scope(name, options)}:${verb}`;
   const warned = new Set<string>();
   let count = 0;
+  /** An attempt whose response was lost may have come further than its retry. */
+  let unknown = false;
   try {
     for (const steps: (string | undefined)[] = [undefined]; steps.length > 0; ) {
       const step = steps.shift();
@@ -61,13 +63,14 @@ async function writeMany<T>(core: Core, name: string, verb: string, where: Filte
         if (step) core.transport.cache?.wrote();
       });
       count += reply.count;
+      unknown ||= step !== undefined && call.unknown;
       steps.unshift(...reply.steps);
       warn(reply, warned);
     }
     return count;
   } catch (error) {
     if (isBoroughError(error)) {
-      if (count > 0) error.outcome = "unknown";
+      if (count > 0 || unknown) error.outcome = "unknown";
       error.count = count;
       error.message += `; stopped${error.stoppedAt ? ` at ${error.stoppedAt.id}` : ""} after changing ${count} documents`;
       // It is that of one step, and cannot repeat the call.

@@ -82,6 +82,10 @@
     - call: &many {op: delete_many, collection: $folders, where: [[tag, "=", x]]}
       expect: {error: {outcome: unknown, count: 109}}
     - {call: *many, expect: {error: {type: still-referenced, outcome: not-applied}}}
+    # The lost attempt may have come further than its retry, which has changed nothing.
+    - call: *many
+      faults: [pass, lose-reply, pass, {do: unauthorized, always: true}]
+      expect: {error: {outcome: unknown, count: 0}}
     - call: {op: delete, collection: $folders, id: $, sort: kept}
     - {call: *many, expect: {ok: 3}}
 

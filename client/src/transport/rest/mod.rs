@@ -216,7 +216,7 @@ impl Rest {
         collection: &str,
         partition: Option<&str>,
         request: &WriteManyRequest,
-    ) -> Result<WriteManyReply> {
+    ) -> Result<(WriteManyReply, bool)> {
         let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let verb = if request.update.is_some() { "updateMany" } else { "deleteMany" };
         let target = format!("/v1/{collection}{id}:{verb}");
@@ -228,8 +228,8 @@ impl Rest {
             let name = HeaderName::from_static(headers::IDEMPOTENCY_KEY);
             (Outgoing::read(Method::POST, target).header(name, key), Outcome::NotApplied)
         };
-        let out = out.json(encode(&call.operation, request)?);
-        decoded(call, &self.exchange(call, &out).await?, outcome)
+        let answer = self.exchange(call, &out.json(encode(&call.operation, request)?)).await?;
+        Ok((decoded(call, &answer, outcome)?, answer.follows_unknown))
     }
 
     pub async fn batch_get(&self, call: &Call, collection: &str, keys: Vec<BatchKey>) -> Result<BatchReply> {

@@ -212,22 +212,25 @@ class Sender:
 
     async def write_many(self, path: str, members: Mapping[str, bytes], timeout: Duration | None) -> int:
         """Sends the steps that the cluster hands out. New ones come before those that wait."""
-        count = 0
+        count, in_doubt = 0, False
         steps: list[str | None] = [None]
         try:
             while steps:
                 request = requests.write_many(path, members, steps.pop())
                 try:
-                    changed, later = await self.write(request, self.settings.deadline(timeout), None)
+                    with self.settings.keyed(None) as key:
+                        call = self.call(request, self.settings.deadline(timeout), key)
+                        changed, later = await self.run(call)
                 finally:
                     if self.settings.cache and request.write:
                         self.settings.cache.wrote(None)
-                count += changed
+                # An attempt whose response was lost may have come further than its retry.
+                count, in_doubt = count + changed, in_doubt or call.in_doubt
                 steps += reversed(later)
         except BoroughError as cause:
             place = "" if cause.stopped_at is None else f" at {cause.stopped_at!r}"
             message = f"{cause}; stopped{place} after changing {count} documents"
-            error = errors.unknown(cause, None) if count and cause.outcome == "not-applied" else cause
+            error = errors.unknown(cause, None) if (count or in_doubt) and cause.outcome == "not-applied" else cause
             # No key covers the whole call.
             error.args, error.count, error.idempotency_key = (message,), count, None
             if error.outcome == "unknown":
