@@ -44,7 +44,9 @@ GROWTH, GROWTH_MAX, SLOWDOWN_MAX = 10, 12, 3
 # A command costs a process, so the command line makes fewer calls of a case that has many.
 COMMANDS_MAX = 20
 # A job is repeated until the probes have run beside it for this long, or it has run this often.
-PROBE_SECONDS, PROBE_RUNS_MAX = 2, 20
+PROBE_SECONDS, PROBE_RUNS_MAX = 2, 10
+# A p99 of more seconds without any job means that the machine is overloaded, which would hide the job's effect.
+ALONE_P99_MAX = 0.05
 # The operations that each interface lacks.
 LACKS = dict.fromkeys(System.INTERFACES, Library.lacks) | {"rest": Rest.lacks, "cli": CommandLine.lacks}
 
@@ -230,20 +232,23 @@ class Bench:
                     if turn >= self.options.rounds and beside.seconds >= PROBE_SECONDS:
                         break
                     trial.run(ours, ours.clients[interface], beside.running)
-                    with alone.running():
-                        time.sleep(max(0, min(beside.seconds, PROBE_SECONDS) - alone.seconds))
+                    if turn < self.options.rounds:
+                        with alone.running():
+                            time.sleep(PROBE_SECONDS / self.options.rounds)
                 pairs = [(alone.p99(method), beside.p99(method)) for method in Probes.METHODS]
                 worst = max(after / before for before, after in pairs)
                 cells = [f"{before * 1e3:.1f} → {after * 1e3:.1f}" for before, after in pairs]
-                cells += [str(len(beside.latencies["GET"])), f"{worst:.1f}", self.verdict(worst > SLOWDOWN_MAX)]
+                is_overloaded = max(before for before, _ in pairs) > ALONE_P99_MAX
+                verdict = self.verdict(is_overloaded, "too slow even alone") or self.verdict(worst > SLOWDOWN_MAX)
+                cells += [str(len(beside.latencies["GET"])), f"{worst:.1f}", verdict]
                 table.append((worst, [f"{case.name}, {interface}", *cells]))
                 print(*table[-1][1], file=sys.stderr)
         title = f"The p99 of single requests, alone and beside each job, may grow {SLOWDOWN_MAX} times"
         show(title, ["GET, ms", "PUT, ms", "Requests of each", "Growth", ""], table)
 
-    def verdict(self, is_over: bool) -> str:
+    def verdict(self, is_over: bool, text: str = "over the limit") -> str:
         self.is_over |= is_over
-        return "over the limit" * is_over
+        return text * is_over
 
 
 class Probes:
