@@ -37,15 +37,16 @@ COVERED = [
 ]
 
 
-def ledger(random: Random, name: str) -> Collection:
+def ledger(random: Random, name: str, size: int = LEDGER_SIZE, note_bytes: int = 0) -> Collection:
     """Has small numbers, to which any amount can be added."""
     documents: dict[Key, Document] = {
         (f"a{serial}", ""): {
             "balance": number(str(random.randrange(100))),
             "serial": number(str(serial)),
             "branch": random.choice("abcdefgh"),
+            "note": "x" * note_bytes,
         }
-        for serial in range(LEDGER_SIZE)
+        for serial in range(size)
     }
     return Collection(name, False, [Index((BALANCE,)), Index((BRANCH, BALANCE)), Index((SERIAL,), unique=True)], documents)
 
@@ -238,7 +239,12 @@ def compare(faults: Faults, sql: Sql, seed: int, writes: int) -> None:
         list(pool.map(prepare, runs))
     kill = partial(faults.kill_leader, random)
     under_fault("kill", kill, paused, busy)
+    # What one log entry was to change then lies in two shards, and is too much for an entry of either.
+    large = Run(faults, sql, random, ledger(random, "large", 32, 200_000))
+    large.create()
+    started = large.raise_balances()
     under_fault("split", partial(faults.reshard, "split", SHARDS + 1, random.choice([None, kill])), paused, busy)
+    large.finish(started)
     under_fault("merge", partial(faults.reshard, "merge", SHARDS, random.choice([None, kill])), paused, busy)
 
 
