@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use borough_net::load::memory::shown_ops;
 use borough_node_storage::store::Space as _;
+use borough_proto::data::work::effort::{effort_of, passes_of};
 use borough_proto::limits::{
     BATCH_BYTES_MAX, CASCADE_BYTES_MAX, CASCADE_DOCUMENTS_MAX, DOCUMENT_BYTES_MAX, LOCKED_READ_BYTES_MAX,
     PULL_EVENTS_MAX, RETURNED_BYTES_MAX,
@@ -192,6 +193,9 @@ impl Estimator {
         let first = self.items.fetch_add(items as u64, Relaxed);
         // Apply ends such a unit early if its documents are large.
         let is_by_filter = command.units.iter().all(|unit| unit.filter.is_some());
+        let filters = command.units.iter().filter_map(|unit| unit.filter.as_deref());
+        cost += filters.clone().map(|filter| effort_of(&filter.text, 0) * EFFORT).sum::<usize>();
+        let filter_passes = filters.map(|filter| passes_of(&filter.text)).max().unwrap_or(0);
         for (number, op) in (first..).zip(command.units.iter().flat_map(|unit| &unit.ops)) {
             let rules =
                 map.collection_by_id(CollectionId(op.collection)).and_then(|info| info.rules.as_ref());
@@ -214,8 +218,8 @@ impl Estimator {
             }
             let condition_price = if has_condition { TESTED_BYTE } else { 0 };
             let comparison_price = if compares_elements(op) { COMPARED_BYTE } else { 0 };
-            used.byte_price +=
-                weight * (1 + effort.stored_passes * EFFORT + condition_price + comparison_price);
+            used.byte_price += weight
+                * (1 + (effort.stored_passes + filter_passes) * EFFORT + condition_price + comparison_price);
         }
         Survey { cost, documents }
     }

@@ -60,6 +60,10 @@ impl<C: ReadContext> ReadContext for Linearizable<'_, C> {
         self.0.observe(answer);
     }
 
+    fn examined(&mut self, rows: u64) {
+        self.0.examined(rows);
+    }
+
     fn reserve_bytes(&self, bytes: usize) -> bool {
         self.0.reserve_bytes(bytes)
     }

@@ -98,7 +98,7 @@ fn delete_item_in_steps() {}
 /// Update all documents that match a filter
 ///
 /// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
-/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+/// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}:updateMany", operation_id = "updateMany", tag = "documents",
     params(InCollection, Idempotency, Session, Timeout),
     request_body(content = WriteManyRequest, example = json!({"filter": "status = \"open\"", "update": {"set": {"status": "closed"}}})),
@@ -109,7 +109,7 @@ fn update_many() {}
 /// Update all items of one id that match a filter
 ///
 /// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
-/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+/// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}/{id}:updateMany", operation_id = "updateManyItems", tag = "partitions",
     params(InCollection, OfId, Idempotency, Session, Timeout),
     request_body(content = WriteManyRequest, example = json!({"filter": "read = false", "update": {"set": {"read": true}}})),
@@ -117,13 +117,37 @@ fn update_many() {}
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn update_many_items() {}
 
+/// A deletion of all documents that match a filter.
+#[derive(serde::Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct DeleteManyRequest {
+    /// As in `:query`. Without it, the request needs a partition or `scan`.
+    #[schema(nullable = false, max_length = 65536)]
+    filter: Option<String>,
+    /// In a partition: only items from this sort key on.
+    #[schema(nullable = false, max_length = 1024)]
+    start: Option<String>,
+    /// In a partition: only items before this sort key.
+    #[schema(nullable = false, max_length = 1024)]
+    end: Option<String>,
+    /// Reads the whole collection instead of an index.
+    #[schema(nullable = false)]
+    scan: Option<bool>,
+    /// `false` deletes even if the filter is likely to be mistaken.
+    #[schema(nullable = false)]
+    strict: Option<bool>,
+    /// One of the `steps` of an earlier response. The other members must be the same as in that request.
+    #[schema(nullable = false)]
+    step: Option<String>,
+}
+
 /// Delete all documents that match a filter
 ///
 /// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
-/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+/// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}:deleteMany", operation_id = "deleteMany", tag = "documents",
     params(InCollection, Idempotency, Session, Timeout),
-    request_body(content = WriteManyRequest, example = json!({"filter": "status = \"closed\""})),
+    request_body(content = DeleteManyRequest, example = json!({"filter": "status = \"closed\""})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn delete_many() {}
@@ -131,10 +155,10 @@ fn delete_many() {}
 /// Delete all items of one id that match a filter
 ///
 /// It is not atomic, and needs the rights `read` and `write`. Repeat the request with each of the response's `steps`. A step is
-/// always safe to retry. With an idempotency key, the first request is too, because it then only finds the matches.
+/// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}/{id}:deleteMany", operation_id = "deleteManyItems", tag = "partitions",
     params(InCollection, OfId, Idempotency, Session, Timeout),
-    request_body(content = WriteManyRequest, example = json!({"filter": "read = true"})),
+    request_body(content = DeleteManyRequest, example = json!({"filter": "read = true"})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn delete_many_items() {}

@@ -49,7 +49,7 @@ pub async fn handle(app: &Arc<App>, request: Request<Body>, overflow: bool) -> R
         }
         Err(refusal) => Err(refusal),
     };
-    if matches!(routed, Ok((Target::Query { .. } | Target::Aggregate { .. }, _))) {
+    if matches!(routed, Ok((Target::Query { .. } | Target::Aggregate { .. } | Target::WriteMany { .. }, _))) {
         head.extensions.insert(request_log::ShapeSlot::default());
     }
     let spec = routed.as_ref().ok().map(|&(_, spec)| spec);

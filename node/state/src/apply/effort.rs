@@ -55,18 +55,22 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Some((_, Kind::Erase(_) | Kind::RepairTime(_))) => return HIGH,
                 _ => {}
             }
+            let filter = unit.filter.as_ref().map_or("", |filter| filter.text.as_str());
+            let filter_passes = passes_of(filter);
+            effort += effort_of(filter, 0);
             for op in &unit.ops {
                 if effort > INLINE_EFFORT_MAX {
                     return effort;
                 }
-                effort += self.effort_of_op(op, rules.get(&op.collection));
+                effort += self.effort_of_op(op, rules.get(&op.collection), filter_passes);
             }
         }
         effort
     }
 
-    fn effort_of_op(&mut self, op: &wire::Op, rules: Option<&wire::Rules>) -> usize {
+    fn effort_of_op(&mut self, op: &wire::Op, rules: Option<&wire::Rules>, filter_passes: usize) -> usize {
         let OpEffort { fixed, stored_passes, .. } = OpEffort::of(op, &self.shard.indexes, rules);
+        let stored_passes = stored_passes + filter_passes;
         if stored_passes == 0 || !crate::documents::operation::is_well_formed(&op.id, op.sort.as_deref()) {
             return fixed;
         }

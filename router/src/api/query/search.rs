@@ -108,7 +108,7 @@ async fn read_body<T: DeserializeOwned>(call: &Call<'_>, body: &mut Body) -> Res
 }
 
 /// Requests that have failed count too, since the costliest ones time out.
-fn record(call: &Call<'_>, shape: Option<QueryShape>, rows_read: u64) {
+pub fn record(call: &Call<'_>, shape: Option<QueryShape>, rows_read: u64) {
     if let Some(mut shape) = shape {
         shape.rows_read = rows_read;
         call.app.log.note_shape(call.head, shape, call.arrived);

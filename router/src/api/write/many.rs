@@ -15,7 +15,7 @@ use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{cascades, own_id, traced};
 use crate::api::call::Call;
-use crate::api::query::{Planner, reader};
+use crate::api::query::{Planner, reader, search};
 use crate::auth::Right;
 use crate::http::answer::json_value;
 use crate::http::query::Query;
@@ -77,5 +77,8 @@ pub async fn write_many(
         }
         Err(error) => Err(error.into()),
     };
+    if reader.context.rows_read > 0 {
+        search::record(call, write.shape(&map), reader.context.rows_read);
+    }
     traced(&reader.context.trace, result)
 }

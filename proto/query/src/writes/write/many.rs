@@ -14,6 +14,7 @@ use borough_proto::cluster::format::Feature;
 use borough_proto::data::field_path::dotted;
 use borough_proto::data::idempotency::Key;
 use borough_proto::data::work::Work;
+use borough_proto::health::diagnostics::QueryShape;
 use borough_proto::limits::{BATCH_ITEMS_MAX, DOCUMENT_BYTES_MAX, PAGE_SIZE_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{QueryRequest, StoppedAt, WriteManyRequest};
@@ -95,12 +96,6 @@ impl WriteMany {
         let fingerprint = xxh3_64_with_seed(&text, info.id.into());
         let WriteManyRequest { mut filter, start, end, scan, strict, update, ttl: lifetime, .. } = request;
         filter.take_if(|filter| filter.trim().is_empty());
-        if filter.is_none() && partition.is_none() && scan != Some(true) {
-            return Err(bad(
-                "without a filter, every document would change; set `scan` to allow that",
-                "filter",
-            ));
-        }
         let deletes = update.is_none();
         let change = match update {
             Some(update) if update.condition.is_some() || update.or_create.is_some() => {
@@ -129,6 +124,12 @@ impl WriteMany {
             }
             changes.extend(template.ops.iter().flat_map(add::fields).map(|field| field.path));
             changes.extend(filter.iter().flat_map(|filter| merged_paths(&update.merge, filter)));
+        }
+        if filter.is_none() && partition.is_none() && scan != Some(true) {
+            return Err(bad(
+                "without a filter, every document would change; set `scan` to allow that",
+                "filter",
+            ));
         }
         let query = QueryRequest {
             filter,
@@ -187,6 +188,12 @@ impl WriteMany {
             selection.after.get_or_insert_with(|| Bytes::copy_from_slice(&cursor.first_hash.to_be_bytes()));
         }
         Ok(selection)
+    }
+
+    /// How the list of slow queries shows its filter, if no index serves that.
+    pub fn shape(&self, map: &ClusterMap) -> Option<QueryShape> {
+        let selection = self.plan(map, &Cursor::default()).ok()?;
+        Search::new(self.query.clone()).ok()?.shape(&self.info.name, &selection)
     }
 
     fn documents_max(&self, map: &ClusterMap) -> usize {
