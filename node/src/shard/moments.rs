@@ -90,11 +90,12 @@ impl Moment {
         let reserved = self.replaced.bytes().next_multiple_of(RESERVED_STEP_BYTES);
         self.replaced.save(key, old);
         let needed = self.replaced.bytes().next_multiple_of(RESERVED_STEP_BYTES);
-        if needed > reserved
-            && (needed > MOMENT_BYTES_MAX
-                || self.reservation.lock().resize(Amount::memory(needed), Rule::Growth).is_err())
-        {
-            self.lose();
+        if needed > reserved {
+            let mut reservation = self.reservation.lock();
+            let bytes_max = MOMENT_BYTES_MAX.min(reservation.budget().largest_bytes());
+            if needed > bytes_max || reservation.resize(Amount::memory(needed), Rule::Growth).is_err() {
+                self.lose();
+            }
         }
     }
 

@@ -79,7 +79,9 @@ impl<C: ReadContext> Reader<'_, C> {
             }));
         }
         groups.note(part.widest);
-        let bytes_max = if plan.limit.is_some() { LIMITED_GROUPS_BYTES_MAX } else { AGGREGATE_BYTES_MAX };
+        let bytes_max = plan
+            .limit
+            .map_or(AGGREGATE_BYTES_MAX, |_| LIMITED_GROUPS_BYTES_MAX.min(self.context.bytes_max()));
         let mut left = part.groups.into_iter();
         while !left.as_slice().is_empty() {
             left.by_ref().take(CHUNK_GROUPS).for_each(|group| groups.merge(&group));
@@ -106,6 +108,10 @@ impl<C: ReadContext> Reader<'_, C> {
         let (mut ranking, held) = (Ranking::new(plan, groups), groups.allocated_bytes());
         for group in 0..groups.count() {
             ranking.offer(group);
+            // A rank has the key, and some of its fields again.
+            if ranking.bytes() > 2 * AGGREGATE_BYTES_MAX {
+                return Ok(Err(too_large(plan, AGGREGATE_BYTES_MAX, "bytes of groups", groups)));
+            }
             self.reserve_up_to(reserved, held + ranking.bytes())?;
             if (group + 1).is_multiple_of(CHUNK_GROUPS) {
                 if Instant::now() >= self.deadline {

@@ -70,6 +70,11 @@ pub trait ReadContext: Send + Sync {
     /// Records the rows that a node has read for a query, also if that fails later.
     fn examined(&mut self, _rows: u64) {}
 
+    /// The most that [`Self::reserve_bytes`] can account for in total.
+    fn bytes_max(&self) -> usize {
+        usize::MAX
+    }
+
     /// Accounts for buffered groups. `false` ends the read as overloaded.
     fn reserve_bytes(&self, _bytes: usize) -> bool {
         true

@@ -72,6 +72,10 @@ impl ReadContext for Reading<'_> {
         self.rows_read += rows;
     }
 
+    fn bytes_max(&self) -> usize {
+        self.call.app.memory.largest_bytes()
+    }
+
     fn reserve_bytes(&self, bytes: usize) -> bool {
         self.call.memory.add(bytes).is_ok()
     }

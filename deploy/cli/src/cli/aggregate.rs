@@ -7,7 +7,7 @@ use super::Target;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Example:\n  borough aggregate orders --group-by status --select count --select revenue=sum:total\n  borough aggregate orders --group-by '.lines[].sku' --select 'sold=sum:.lines[].qty' --order-by 'sold desc' --limit 10"
+    after_help = "Example:\n  borough aggregate orders --group-by city --select n=count --order-by 'n desc' --limit 10"
 )]
 pub struct AggregateArgs {
     /// Collection name

@@ -206,7 +206,19 @@ impl Reading<'_> {
         let (wait, members) = futures::future::try_join(self.barrier_unless(at, freshness), members).await?;
         let moment = at.map(|(moment, _)| moment);
         let selecting = shard.select_with(&selector, read_time(shard), wait, moment, &members);
-        let (reply, log_index) = with_deadline(deadline, selecting).await?.map_err(read_failed)?;
+        // The rounds of a moment are long. On a node that has become busy, each attempt at one would time out.
+        let hurrying = async {
+            if at.is_some() {
+                tokio::time::sleep(deadline.saturating_duration_since(Instant::now()) / 2).await;
+                selector.hurry();
+            }
+            std::future::pending::<()>().await;
+        };
+        let (reply, log_index) = tokio::select! {
+            biased;
+            selected = with_deadline(deadline, selecting) => selected?.map_err(read_failed)?,
+            () = hurrying => unreachable!("hurrying never ends"),
+        };
         let items = reply.items.len();
         let bytes = reply.encoded_len();
         let is_short = match sort_before {

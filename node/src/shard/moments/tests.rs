@@ -76,14 +76,36 @@ async fn a_moment_without_memory_is_lost_and_holds_up_no_write() {
     let budget = &alone.node.admission.memory;
     alone.write(0, vec![on(1), on(2)]).await;
     let lost = moment(&alone, 7, 0, budget).await;
-    let mut others = budget.reservation(1);
-    others.set(Amount::memory(1 << 40));
+    let mut others = [1, 2].map(|caller| budget.reservation(caller));
+    others.iter_mut().for_each(|other| other.set(Amount::memory(budget.largest_bytes())));
     alone.write(0, vec![delete("1")]).await;
     assert!(matches!(round(&alone, &lost, None).await, Err(ShardReadError::NoMoment)));
     drop(others);
     let new = moment(&alone, 7, 0, budget).await;
     assert_ne!(new.stamp, lost.stamp);
     assert_eq!(round(&alone, &new, None).await.unwrap().count, 1);
+
+    // It is also lost if it alone would outgrow the budget.
+    let large = format!(r#"{{"a":"{}"}}"#, "x".repeat(900_000));
+    alone.write(0, vec![put("large", &large)]).await;
+    let small = MemoryBudget::new(Amount { memory: 1 << 20, ..Amount::UNLIMITED });
+    let outgrown = moment(&alone, 8, 0, &small).await;
+    alone.write(0, vec![delete("large")]).await;
+    assert!(matches!(round(&alone, &outgrown, None).await, Err(ShardReadError::NoMoment)));
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_request_ends_early_and_says_where_to_continue() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    for first in [0, 100, 200] {
+        alone.write(0, (first..first + 100).map(on).collect()).await;
+    }
+    let select = wire::Select { rows_max: 1000, bytes_max: u32::MAX, ..Default::default() };
+    let selector = Arc::new(Selector::new(scan(), select).unwrap());
+    selector.hurry();
+    let (reply, _) = alone.shard.select_with(&selector, 0, WAIT, None, &[]).await.unwrap();
+    assert!(reply.resume.is_some() && (1..300).contains(&reply.count), "{reply:?}");
     alone.end().await;
 }
 

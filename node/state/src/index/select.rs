@@ -14,6 +14,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::{Bound, Range};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::{KeyRange, Scan, StoreError};
@@ -42,6 +43,9 @@ const STEP_BYTES: usize = 256;
 /// A document that takes more [effort](borough_proto::data::work::effort) is tested between chunks, so apply never waits for it.
 const CHUNK_DOCUMENT_EFFORT_MAX: usize = 256 << 10;
 
+/// A late reply still covers this many rows.
+const LATE_ROWS: u64 = 256;
+
 /// A request that was checked.
 #[derive(Debug)]
 pub struct Selector {
@@ -57,6 +61,7 @@ pub struct Selector {
     runs: Vec<Run>,
     /// The request had no `select`. Its work is not bounded, and its reply has `more` in place of `resume`.
     is_range: bool,
+    is_late: AtomicBool,
 }
 
 /// The rows that start with one combination of the choices.
@@ -113,7 +118,18 @@ impl Selector {
         let fold_passes = paths.len() / 2 + fold.as_ref().map_or(0, Fold::passes);
         let intersection = Intersection::of(&select, &refinement, &paths, fold_passes);
         let passes = refinement.passes() + fold_passes;
-        Ok(Self { refinement, intersection, scan, select, fold, paths, passes, runs, is_range: false })
+        Ok(Self {
+            refinement,
+            intersection,
+            scan,
+            select,
+            fold,
+            paths,
+            passes,
+            runs,
+            is_range: false,
+            is_late: false.into(),
+        })
     }
 
     /// A page of the rows from `scan.start` to `scan.end`.
@@ -130,6 +146,7 @@ impl Selector {
             passes: 0,
             runs,
             is_range: true,
+            is_late: false.into(),
         }
     }
 
@@ -137,6 +154,11 @@ impl Selector {
     fn refinement_for(&self, score: Option<u64>) -> (&Refinement, usize) {
         let found = self.intersection.as_ref().filter(|_| score.is_some());
         found.map_or((&self.refinement, self.passes), |own| (&own.rest, own.passes))
+    }
+
+    /// Makes the reply end soon, as at its limits.
+    pub fn hurry(&self) {
+        self.is_late.store(true, Relaxed);
     }
 
     /// The number of ranges in each shard.
@@ -500,12 +522,13 @@ impl Merge {
     }
 
     fn is_full(&self) -> bool {
-        let Selector { scan, select, .. } = &*self.selector;
+        let Selector { scan, select, is_late, .. } = &*self.selector;
         let (items_max, bytes_max) = read::page_limits(scan.limit, scan.limit_bytes);
         let items_max = if select.ranks_only { scan.limit as usize } else { items_max };
         let has_page = !scan.count && (self.matches >= items_max || self.reply_bytes > bytes_max);
         self.reply.rows_read >= u64::from(select.rows_max)
             || self.reply.bytes_read >= u64::from(select.bytes_max)
+            || (self.reply.rows_read >= LATE_ROWS && is_late.load(Relaxed))
             || self.fold.as_ref().map_or(has_page, Fold::is_full)
             || matches!(&self.fold, Some(Fold::Aggregate(groups)) if bytes_u64(groups.bytes()) > bytes_max)
     }

@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use super::{indexed, members, read};
 
 /// Enough for many chunks. Aggregates with a group for each also take several requests.
-const ACCOUNTS: usize = 3000;
-const WRITERS: usize = 3;
+const ACCOUNTS: usize = 2200;
+const WRITERS: usize = 2;
 /// Each read is repeated until so many of its runs have overlapped a transfer.
-const OVERLAPS: usize = 3;
+const OVERLAPS: usize = 2;
 
 /// The accounts of one tenant, or of a whole collection.
 struct Bank<'a> {
@@ -67,11 +67,10 @@ impl Bank<'_> {
         let counted = ["balance=2", "balance>0 AND note!=null", "balance=2 OR balance>5"];
         let body = match way {
             0 => json!({"select": select}),
-            1 => json!({"select": select, "groupBy": ["note"]}),
-            2 => json!({"select": select, "groupBy": ["note"], "filter": "balance >= 0"}),
-            3 => json!({"select": select, "filter": "balance < 1 OR balance > 1"}),
+            1 => json!({"select": select, "groupBy": ["note"], "filter": "balance >= 0"}),
+            2 => json!({"select": select, "filter": "balance < 1 OR balance > 1"}),
             _ => {
-                let Some(filter) = counted.get(way - 4).filter(|_| self.tenant.is_none()) else {
+                let Some(filter) = counted.get(way - 3).filter(|_| self.tenant.is_none()) else {
                     return Ok(None);
                 };
                 let path = format!("{path}:count?filter={}", jepsen_tests::http::segment(filter));

@@ -193,6 +193,11 @@ impl MemoryBudget {
         self.reserved().of(limit) as f64 / self.max.of(limit) as f64
     }
 
+    /// The most memory that one reservation counts. What can grow without a small limit of its own must stop there.
+    pub fn largest_bytes(&self) -> usize {
+        self.largest.memory
+    }
+
     /// An empty reservation.
     pub fn reservation(self: &Arc<Self>, caller: u64) -> Reservation {
         Reservation { budget: Arc::clone(self), caller, counted: Amount::default() }
