@@ -80,3 +80,17 @@ async fn matches_that_exceed_a_window_change_once() -> Result<()> {
     check_eq!(matches(http, "items", "n >= 100000 AND n < 200000").await?, COUNT);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_batch_that_spans_a_split_ends_early_in_both_shards() -> Result<()> {
+    let cluster = one_shard(1, &[]).await?;
+    let http = &cluster.http();
+    fill(http, 40, "a").await?;
+    let grow = json!({"scan": true, "update": {"set": {"text": "x".repeat(100 << 10)}}});
+    check_eq!(Job::new(http, "items", grow).finish().await?, 40);
+    let job = raise(http).begun().await?;
+    reshard::run(http, 0, false).await?;
+    check_eq!(job.finish().await?, 40);
+    check_eq!(matches(http, "items", "n >= 100000 AND n < 200000").await?, 40);
+    Ok(())
+}

@@ -284,9 +284,11 @@ impl WriteMany {
         let cause = failed.min_by_key(|reply| reply.status() == OpStatus::Aborted);
         let Some(cause) = cause.or((replies.len() != batch.matches.len()).then_some(&unknown)) else {
             let changed = replies.iter().filter(|reply| reply.status() != OpStatus::Skipped).count();
-            let done = replies.iter().take_while(|reply| !reply.more).count();
+            // After a split, each shard ends its own part, so these need not be the last.
+            let left = batch.matches.iter().zip(replies).filter(|(_, reply)| reply.more);
+            let left: Vec<_> = left.map(|(found, _)| found.clone()).collect();
             // The other documents are probably as large as these.
-            return Verdict::Changed(changed as u64, batch.rest(done, 2 * done));
+            return Verdict::Changed(changed as u64, batch.divide(&left, 2 * (replies.len() - left.len())));
         };
         let mut problem = self.problem(map, &batch, cause);
         match cause.status() {
@@ -295,7 +297,7 @@ impl WriteMany {
                 return Verdict::Refused(problem, batch);
             }
             // One document does not stop the others, and they may be too costly only together.
-            _ if batch.matches.len() > 1 => return Verdict::Changed(0, batch.rest(0, 1)),
+            _ if batch.matches.len() > 1 => return Verdict::Changed(0, batch.divide(&batch.matches, 1)),
             OpStatus::PreconditionFailed | OpStatus::ConditionFailed if batch.conflicts() < CONFLICTS_MAX => {
                 return Verdict::Outdated(batch);
             }

@@ -119,10 +119,9 @@ impl Batch {
         self.matches.len() == 1 && self.company() == Company::Shared
     }
 
-    /// Batches of `size` for the documents after the first `done`.
-    pub(super) fn rest(&self, done: usize, size: usize) -> Vec<Self> {
-        let rest = self.matches.get(done..).unwrap_or_default();
-        rest.chunks(size.max(1)).map(|chunk| Self::new(self.seed(), chunk.to_vec())).collect()
+    /// Batches of `size` for the documents that it has `left`.
+    pub(super) fn divide(&self, left: &[Match], size: usize) -> Vec<Self> {
+        left.chunks(size.max(1)).map(|chunk| Self::new(self.seed(), chunk.to_vec())).collect()
     }
 
     /// The same documents under another key.

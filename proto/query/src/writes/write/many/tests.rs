@@ -92,6 +92,10 @@ fn a_batch_gets_a_new_key_only_after_a_recorded_reply() {
     let Verdict::Changed(1, rest) = conclude(&batch, &partly) else { panic!("one is deleted") };
     assert!(rest[0].matches == batch.matches[1..] && rest[0].seed() != batch.seed());
 
+    let across_shards = [partly[1].clone(), partly[0].clone()];
+    let Verdict::Changed(1, rest) = conclude(&batch, &across_shards) else { panic!("one is deleted") };
+    assert!(rest.len() == 1 && rest[0].matches == batch.matches[..1], "{rest:?}");
+
     let refused = [reply(OpStatus::Aborted), reply(OpStatus::TooLarge)];
     let Verdict::Changed(0, singles) = conclude(&batch, &refused) else { panic!("it is divided") };
     let Verdict::Changed(0, alone) = conclude(&singles[1], &refused[1..]) else { panic!("it is retried") };
