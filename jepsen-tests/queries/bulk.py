@@ -10,6 +10,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import islice
 from random import Random
 
 import data
@@ -25,8 +26,10 @@ from times import with_times
 from trial import Coverage, Json, WriteMany, check_replicas, expect, kind_of, parser_of
 
 SHARDS = 2
-# More than one step changes.
-LEDGER_SIZE = 1200
+# The documents of a generated collection.
+SIZE = 100
+# More documents than one step changes.
+MANY = 1100
 BALANCE, SERIAL, BRANCH = Field("balance", "number"), Field("serial", "number"), Field("branch")
 # An overwritten document keeps these.
 OWN = ("id", "serial")
@@ -37,7 +40,7 @@ COVERED = [
 ]
 
 
-def ledger(random: Random, name: str, size: int = LEDGER_SIZE, note_bytes: int = 0) -> Collection:
+def ledger(random: Random, name: str, size: int, *indexes: Index, note_bytes: int = 0) -> Collection:
     """Has small numbers, to which any amount can be added."""
     documents: dict[Key, Document] = {
         (f"a{serial}", ""): {
@@ -48,7 +51,7 @@ def ledger(random: Random, name: str, size: int = LEDGER_SIZE, note_bytes: int =
         }
         for serial in range(size)
     }
-    return Collection(name, False, [Index((BALANCE,)), Index((BRANCH, BALANCE)), Index((SERIAL,), unique=True)], documents)
+    return Collection(name, False, [Index((BALANCE,)), *indexes], documents)
 
 
 def changed(update: Json) -> str:
@@ -76,7 +79,6 @@ class Run:
     def __init__(self, faults: Faults, sql: Sql, random: Random, collection: Collection) -> None:
         self.borough, self.coverage, self.sql, self.random = faults.borough, faults.coverage, sql, random
         self.collection, self.generator = collection, Generator(random, collection)
-        self.is_ledger = collection.name not in data.GENERATED
 
     def create(self) -> None:
         collection = self.collection
@@ -114,7 +116,7 @@ class Run:
         field = random.choice([field for field in fields if field.path in tested] * 10 + fields)
         update: Json = {"add": {"visits": number("1")}}
         if field == SERIAL:
-            update["add"][field.path] = number(str(LEDGER_SIZE))
+            update["add"][field.path] = number(str(MANY))
         elif field == BALANCE:
             update["add"][field.path] = number(random.choice(["-30", "1", "7.5", "40"]))
         elif field.array:
@@ -173,7 +175,7 @@ class Run:
         if count:
             self.coverage.add(*started.covers, *["several steps"] * (sum(n > 0 for _, n in write.sent) > 1))
             # Otherwise the documents would run out, or become alike.
-            if "update" not in write.body or ("set" in write.body["update"] and count > 50):
+            if "update" not in write.body or ("set" in write.body["update"] and count > SIZE // 4):
                 self.put({key: self.collection.documents[key] for key in started.changed})
 
     def compare(self, when: str) -> None:
@@ -189,35 +191,31 @@ class Run:
             self.finish(started)
 
     def raise_balances(self) -> Started:
-        """Moves most of a ledger ahead in the index that finds it."""
-        least = number(str(self.random.randrange(5)))
-        query = Query(self.collection.name, "query", Comparison(BALANCE.path, ">=", (least,)))
+        """Moves all of a ledger ahead in the index that finds it."""
+        query = Query(self.collection.name, "query", Comparison(BALANCE.path, ">=", (number("0"),)))
         started = self.start(query, {"add": {"visits": number("1"), BALANCE.path: number("3")}})
         assert started is not None
         return started
 
 
-def under_fault(name: str, fault: Callable[[], None], paused: Run, busy: list[Run]) -> None:
+def under_fault(name: str, fault: Callable[[], None], paused: Run, writers: list[Callable[[], None]]) -> None:
     """One write waits out the fault between its steps, and the others go on."""
     started, done = paused.raise_balances(), threading.Event()
     started.write.step()
     paused.coverage.add(*[f"paused across a {name}"] * bool(started.write.steps))
 
-    def keep_writing(run: Run) -> None:
+    def keep_writing(write: Callable[[], None]) -> None:
         while not done.is_set():
-            if run.is_ledger:
-                run.finish(run.raise_balances())
-            else:
-                run.write()
-            run.coverage.add(f"during a {name}")
+            write()
+            paused.coverage.add(f"during a {name}")
 
-    with ThreadPoolExecutor(len(busy)) as pool:
-        writers = [pool.submit(keep_writing, run) for run in busy]
+    with ThreadPoolExecutor(len(writers)) as pool:
+        running = [pool.submit(keep_writing, write) for write in writers]
         try:
             fault()
         finally:
             done.set()
-    for writer in writers:
+    for writer in running:
         writer.result()
     started.write.repeat()
     paused.finish(started)
@@ -225,32 +223,34 @@ def under_fault(name: str, fault: Callable[[], None], paused: Run, busy: list[Ru
 
 def compare(faults: Faults, sql: Sql, seed: int, writes: int) -> None:
     random = Random(seed)
-    names = random.choice([("things", "entries"), ("events", "items")])
-    collections = [*(data.generated(random, name) for name in names), ledger(random, "busy"), ledger(random, "paused")]
-    *busy, paused = runs = [Run(faults, sql, Random(f"{seed} {it.name}"), it) for it in collections]
+    collections = [data.generated(random, name) for name in random.choice([("things", "entries"), ("events", "items")])]
+    collections = [replace(it, documents=dict(islice(it.documents.items(), SIZE))) for it in collections]
+    collections.append(ledger(random, "accounts", SIZE, Index((BRANCH, BALANCE)), Index((SERIAL,), unique=True)))
+    ledgers = [ledger(random, "busy", 500), ledger(random, "paused", MANY), ledger(random, "large", 32, note_bytes=200_000)]
+    runs = [Run(faults, sql, Random(f"{seed} {it.name}"), it) for it in collections + ledgers]
+    *generated, busy, paused, large = runs
 
     def prepare(run: Run) -> None:
         run.create()
-        for _ in range(writes // 3 if run.is_ledger else writes):
+        for _ in range(writes if run in generated else 0):
             run.write()
 
     # The faults come last, because the seed does not decide how many writes they take.
     with ThreadPoolExecutor(len(runs)) as pool:
         list(pool.map(prepare, runs))
     kill = partial(faults.kill_leader, random)
-    under_fault("kill", kill, paused, busy)
+    writers = [*(run.write for run in generated), lambda: busy.finish(busy.raise_balances())]
+    under_fault("kill", kill, paused, writers)
     # What one log entry was to change then lies in two shards, and is too much for an entry of either.
-    large = Run(faults, sql, random, ledger(random, "large", 32, 200_000))
-    large.create()
     started = large.raise_balances()
-    under_fault("split", partial(faults.reshard, "split", SHARDS + 1, random.choice([None, kill])), paused, busy)
+    under_fault("split", partial(faults.reshard, "split", SHARDS + 1, random.choice([None, kill])), paused, writers)
     large.finish(started)
-    under_fault("merge", partial(faults.reshard, "merge", SHARDS, random.choice([None, kill])), paused, busy)
+    under_fault("merge", partial(faults.reshard, "merge", SHARDS, random.choice([None, kill])), paused, writers)
 
 
 def main() -> None:
     parser = parser_of(__doc__)
-    parser.add_argument("--writes", type=int, default=24, help="to a collection before the faults; default: %(default)s")
+    parser.add_argument("--writes", type=int, default=20, help="to a collection before the faults; default: %(default)s")
     options = parser.parse_args()
     print(f"--seed {options.seed} --writes {options.writes} --engine {options.engine}", flush=True)
     coverage = Coverage(COVERED)

@@ -141,10 +141,10 @@ class WriteMany:
             self.sent.append((step, count))
 
     def repeat(self) -> None:
-        """Sends the earlier steps again, under other keys."""
-        for step, count in self.sent:
+        """Sends the earlier steps again, under other keys. Their counts can differ, because a step ends when time is short."""
+        for step, _ in self.sent:
             response = self.borough.send("POST", self.path, self.body | {"step": step}, key=new_key())
-            expect(response.json().get("count"), count, f"a repeated step of {self} got {response.text[:300]}")
+            expect(response.status, 200, f"a repeated step of {self} got {response.text[:300]}")
 
     def finish(self) -> int:
         while self.steps:

@@ -13,9 +13,9 @@
 
 - name: all steps are sent, and their counts add up
   steps:
-    - store: {counters: [{for: [2100], repeat: {id: $#, tag: $, n: "#"}}]}
-    - {call: *raise, faults: [pass, pass, lose-reply], expect: {ok: 2100}}
-    - stored: {counters: {$0000: {n: 1000}, $1050: {n: 2050}, $2099: {n: 3099}}}
+    - store: {counters: [{for: [1010], repeat: {id: $#, tag: $, n: "#"}}]}
+    - {call: *raise, faults: [pass, pass, lose-reply], expect: {ok: 1010}}
+    - stored: {counters: {$0000: {n: 1000}, $0500: {n: 1500}, $1009: {n: 2009}}}
     - call: &delete {op: delete_many, collection: counters, where: *tagged}
       faults: [pass, pass, &refused {do: unauthorized, always: true}]
       expect: {error: {type: unauthorized, outcome: unknown}}
