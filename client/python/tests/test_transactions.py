@@ -87,10 +87,10 @@ def test_writes_that_exceed_the_budget_together_are_sent_again_once(db: borough.
     assert db.batch_write(edits, idempotency_key=id) == db.batch_write(edits, idempotency_key=id)
     assert [item.data["n"] for item in items.list(id)] == [2] * 4
 
-    items.put(keys[0], {"list": ["," * 600_000]})
+    items.put(keys[3], {"list": ["," * 600_000]})
     with pytest.raises(borough.BoroughError) as stopped:
         items.update_many({}, partition=id, remove={"list": [1]})
-    assert (stopped.value.type, stopped.value.stopped_at, stopped.value.count) == ("write-too-costly", keys[0], 3)
+    assert (stopped.value.type, stopped.value.stopped_at, stopped.value.count) == ("write-too-costly", keys[3], 3)
 
 
 def test_many_writes_match_as_a_query_does_and_name_a_broken_rule(db: borough.Client, id: str) -> None:

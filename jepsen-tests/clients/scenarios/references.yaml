@@ -97,4 +97,7 @@
     - store: {$folders: [{id: $, sort: a, tag: x}, {for: [1001], repeat: {id: $, sort: "b#", tag: x, parent: a}}]}
     - call: {with: *many, where: [[tag, "=", x], [parent.tag, "!=", x]]}
       expect: {error: {type: bad-parameter, outcome: not-applied}}
-    - {call: *many, expect: {ok: 1002}}
+    # Once the rest fits one cascade, that takes it, and is not counted.
+    - call: *many
+    - {call: *many, expect: {ok: 0}}
+    - responses: {/v1/$folders:count: {count: 0}}
