@@ -168,13 +168,13 @@ fn run(cli: &Cli) -> Result<()> {
     }))
 }
 
-/// `target/<profile>/borough`, seen from `target/<profile>/deps/cluster-…`.
+/// `target/<profile>/borough`, seen from `target/<profile>/build/PACKAGE/HASH/out/cluster-…`.
 fn binary(args: &ClusterArgs) -> Result<PathBuf> {
     let found = match &args.binary {
         Some(path) => path.clone(),
         None => {
             let own = std::env::current_exe().context("find this benchmark's own path")?;
-            let profile = own.parent().and_then(|deps| deps.parent());
+            let profile = own.ancestors().nth(5);
             profile.ok_or(anyhow!("{} has no directory", own.display()))?.join("borough")
         }
     };

@@ -109,8 +109,9 @@ pub fn are_equal(one: &Path, other: &Path) -> anyhow::Result<bool> {
 fn own_profile() -> anyhow::Result<(PathBuf, bool)> {
     let program = std::env::current_exe().context("path of this program")?;
     let dir = program.parent().context("directory of this program")?;
-    let is_test = dir.ends_with("deps");
-    let profile_dir = if is_test { dir.parent().context("directory of the profile")? } else { dir };
+    // A test is in `build/PACKAGE/HASH/out` below it.
+    let is_test = dir.ends_with("out");
+    let profile_dir = if is_test { dir.ancestors().nth(4).context("directory of the profile")? } else { dir };
     Ok((profile_dir.to_owned(), is_test))
 }
 
@@ -122,13 +123,13 @@ fn modified(path: &Path) -> Option<SystemTime> {
 /// the files that it read, because a change to any other file, such as a test, causes no new build.
 fn newer_source(binary: &Path, workspace: &Path) -> anyhow::Result<Option<PathBuf>> {
     let built = modified(binary);
-    for entry in std::fs::read_dir(binary.with_file_name("deps")).context("list the build's files")?.flatten()
-    {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("borough") || entry.path().extension().is_none_or(|ending| ending != "d") {
-            continue;
-        }
-        // A build in the background may have removed it.
+    // A build in the background may remove any of these files.
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let packages = std::fs::read_dir(binary.with_file_name("build")).context("list the build's files")?;
+    let ours =
+        packages.flatten().filter(|package| package.file_name().to_string_lossy().starts_with("borough"));
+    let files = ours.flat_map(|package| list(package.path())).flat_map(|unit| list(unit.path().join("out")));
+    for entry in files.filter(|file| file.path().extension().is_some_and(|ending| ending == "d")) {
         let rules = std::fs::read_to_string(entry.path()).unwrap_or_default();
         let sources =
             rules.lines().filter_map(|rule| rule.split_once(".rlib: ")).flat_map(|(_, all)| all.split(' '));
@@ -196,11 +197,17 @@ mod tests {
             write(unrelated, 20);
         }
         for (name, rule) in [
-            ("borough_node-1.d", "/deps/libborough_node-1.rlib: node/src/lib.rs node/src/removed.rs"),
-            ("borough_node-2.d", "/deps/borough_node-2: node/src/lib.rs node/src/tests.rs"),
-            ("borough_fuzz-3.d", "/deps/libborough_fuzz-3.rlib: jepsen-tests/fuzz/src/lib.rs"),
+            (
+                "borough-node/1/out/borough_node-1.d",
+                "/out/libborough_node-1.rlib: node/src/lib.rs node/src/removed.rs",
+            ),
+            ("borough-node/2/out/borough_node-2.d", "/out/borough_node-2: node/src/lib.rs node/src/tests.rs"),
+            (
+                "borough-fuzz/3/out/borough_fuzz-3.d",
+                "/out/libborough_fuzz-3.rlib: jepsen-tests/fuzz/src/lib.rs",
+            ),
         ] {
-            std::fs::write(write(&format!("target/deps/{name}"), 10), rule).unwrap();
+            std::fs::write(write(&format!("target/build/{name}"), 10), rule).unwrap();
         }
         assert_eq!(newer_source(&binary, dir.path()).unwrap(), None);
         let changed = write("node/src/lib.rs", 11);
