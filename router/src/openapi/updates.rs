@@ -101,7 +101,7 @@ fn delete_item_in_steps() {}
 /// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}:updateMany", operation_id = "updateMany", tag = "documents",
     params(InCollection, Idempotency, Session, Timeout),
-    request_body(content = WriteManyRequest, example = json!({"filter": "status = \"open\"", "update": {"set": {"status": "closed"}}})),
+    request_body(content = WriteManyRequest, example = json!({"filter": "status = \"open\"", "scan": true, "update": {"set": {"status": "closed"}}})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn update_many() {}
@@ -112,7 +112,7 @@ fn update_many() {}
 /// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}/{id}:updateMany", operation_id = "updateManyItems", tag = "partitions",
     params(InCollection, OfId, Idempotency, Session, Timeout),
-    request_body(content = WriteManyRequest, example = json!({"filter": "read = false", "update": {"set": {"read": true}}})),
+    request_body(content = WriteManyRequest, example = json!({"filter": "read = false", "scan": true, "update": {"set": {"read": true}}})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn update_many_items() {}
@@ -147,7 +147,7 @@ struct DeleteManyRequest {
 /// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}:deleteMany", operation_id = "deleteMany", tag = "documents",
     params(InCollection, Idempotency, Session, Timeout),
-    request_body(content = DeleteManyRequest, example = json!({"filter": "status = \"closed\""})),
+    request_body(content = DeleteManyRequest, example = json!({"filter": "name = \"Grace\"", "scan": true})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn delete_many() {}
@@ -158,7 +158,7 @@ fn delete_many() {}
 /// safe to retry for an hour. So is a first request with an idempotency key, which only finds the matches.
 #[utoipa::path(post, path = "/v1/{collection}/{id}:deleteMany", operation_id = "deleteManyItems", tag = "partitions",
     params(InCollection, OfId, Idempotency, Session, Timeout),
-    request_body(content = DeleteManyRequest, example = json!({"filter": "read = true"})),
+    request_body(content = DeleteManyRequest, example = json!({"filter": "name = \"Grace\"", "scan": true})),
     responses((status = 200, description = "What this request has changed, and the steps that are left.", body = WriteManyReply),
         (status = 412, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn delete_many_items() {}
