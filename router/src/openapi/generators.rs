@@ -16,6 +16,22 @@ pub fn adapt(api: &mut Value) {
     {
         name_and_separate(writes);
     }
+    name_changes(schemas);
+}
+
+/// Moves the body of each `DefinitionChange` to a schema such as `PutIndexChange`. Python's generator refuses them inline.
+fn name_changes(schemas: &mut Map<String, Value>) {
+    let changes =
+        schemas.get_mut("DefinitionChange").and_then(|change| change.get_mut("oneOf")?.as_array_mut());
+    let members =
+        changes.into_iter().flatten().filter_map(|change| change.get_mut("properties")?.as_object_mut());
+    let mut bodies = Map::new();
+    for (action, body) in members.flatten() {
+        let name = format!("{}Change", capitalized(action));
+        let reference = json!({"$ref": format!("#/components/schemas/{name}")});
+        bodies.insert(name, std::mem::replace(body, reference));
+    }
+    schemas.extend(bodies);
 }
 
 /// Generated clients send defaults, but the router tells a given parameter or option from an absent one.
