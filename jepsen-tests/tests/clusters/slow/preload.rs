@@ -186,8 +186,11 @@ fn fail_in_background(dir: &Path) -> anyhow::Result<()> {
     let control = OpenOptions::new().write(true).open(dir.join("../faults/control"))?;
     control.write_all_at(&1_u64.to_ne_bytes(), Word::SyncFailures as u64 * 8)?;
     let value = Bytes::from(vec![b'x'; 1 << 20]);
-    let changes = (0..40_u8).map(|key| (Bytes::copy_from_slice(&[key]), Some(value.clone()))).collect();
-    space.apply(Batch { changes })?;
+    // Only both fill the memtable. One larger batch would be written at once, and not in the background.
+    for keys in [0..20_u8, 20..40] {
+        let changes = keys.map(|key| (Bytes::copy_from_slice(&[key]), Some(value.clone()))).collect();
+        space.apply(Batch { changes })?;
+    }
     let start = Instant::now();
     while engine.check().is_ok() {
         anyhow::ensure!(start.elapsed() < END_LIMIT, "it does not say that it has failed");
