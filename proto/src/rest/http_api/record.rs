@@ -28,7 +28,6 @@ impl Record {
     }
 
     /// Appends the JSON of a stored document's record. Its body is known to be valid, so it is not parsed.
-    #[doc(hidden)]
     pub fn put_stored(out: &mut BytesMut, document: wire::Document) {
         // Writing to memory cannot fail, and a record always serialises.
         if document.body.is_empty() || !is_inline(&document.body) {
