@@ -87,6 +87,16 @@ fn map(epoch: u64, indexes: std::ops::Range<u32>) -> Arc<ClusterMap> {
     Arc::new(ClusterMap::try_from(map).unwrap())
 }
 
+/// Lists values of these indexes as released, as a split or a restore does, without a write to the collection.
+fn release(alone: &Alone, values: &[(u32, &str)]) {
+    let change = |&(index, value): &(u32, &str)| {
+        let key = [b"g", &document_key(index, value, None)[..]].concat();
+        (Bytes::from(key), Some(Bytes::from(1_u64.encode_to_vec())))
+    };
+    let changes = values.iter().map(change).collect();
+    alone.shard.group.state.space().space.apply(Batch { changes }).unwrap();
+}
+
 /// Runs the tasks of indexes and subscriptions until `test` ends.
 async fn beside_tasks(node: &Arc<Node>, test: impl Future<Output = ()>) {
     tokio::select! {
@@ -120,6 +130,8 @@ async fn unused_definitions_cause_no_scans() {
     let engine = Arc::new(Counting(MemoryEngine::new(), Arc::clone(&scans)));
     let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
     let (node, machine) = (&alone.node, &alone.shard.machine);
+    // After one slow scan, an empty list would be remembered as a gap, and later scans would not reach the engine.
+    release(&alone, &[(u32::MAX, "a")]);
     let test = async {
         assert!(node.map.offer(map(1, 10..INDEXES)));
         settle(&alone, 30).await;
@@ -159,13 +171,8 @@ async fn released_claims_are_found_until_they_are_cleaned() {
     let mut cleaned = HashSet::new();
     assert!(to_clean(node, &mut cleaned).await.is_empty());
 
-    // As a split or a restore installs them, without a write to the collection. Index 8 was deleted.
-    let release = |(index, value): (u32, &str)| {
-        let key = [b"g", &document_key(index, value, None)[..]].concat();
-        (Bytes::from(key), Some(Bytes::from(1_u64.encode_to_vec())))
-    };
-    let changes = [(8, "a"), (10, "a"), (10, "b"), (18, "a")].map(release).to_vec();
-    alone.shard.group.state.space().space.apply(Batch { changes }).unwrap();
+    // Index 8 was deleted.
+    release(&alone, &[(8, "a"), (10, "a"), (10, "b"), (18, "a")]);
     alone.write(1, vec![put("a", "{}")]).await;
     for restarts in [false, false, true] {
         if restarts {
