@@ -12,13 +12,17 @@ use borough_state::SweepLimits;
 use super::disk::shrink::Shrinker;
 use super::ticker;
 use crate::base::config::EngineKind;
-use crate::node::Node;
+use crate::node::{Admission, Node};
 use crate::shard::Shard;
 use crate::shard::sweep::{sweep, unswept};
 use crate::transactions::idempotency::KeyBytesBudget;
 
 const HOUSEKEEPING_EVERY: Duration = Duration::from_secs(1);
 const COMPACT_EVERY: Duration = Duration::from_millis(100);
+/// About what a sweep takes for a small document and its index rows.
+const REMOVAL: Duration = Duration::from_micros(20);
+/// A shorter sweep would cost more than it removes.
+const SHORT_SWEEP_DOCUMENTS: u32 = 64;
 
 /// Expires documents in the shards this node leads, and follows the disk's free space.
 pub async fn run(node: Arc<Node>) {
@@ -30,7 +34,7 @@ pub async fn run(node: Arc<Node>) {
         }
         check_disk(&node);
         let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
-        let limits = SweepLimits::new(u64::MAX);
+        let limits = sweep_limits(&node.admission);
         sweep(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
         node.admission.pacer.learn();
         node.disk
@@ -38,6 +42,16 @@ pub async fn run(node: Arc<Node>) {
             .lock()
             .note(tokio::time::Instant::now(), node.disk.free_bytes.load(Ordering::Relaxed));
     }
+}
+
+/// Requests wait while a sweep is applied, so beside them it is as short as a step of other background work.
+fn sweep_limits(admission: &Admission) -> SweepLimits {
+    let mut limits = SweepLimits::new(u64::MAX);
+    if admission.gives_way() {
+        let documents = admission.pacer.log_step().div_duration_f64(REMOVAL) as u32;
+        limits.expire_max = documents.clamp(SHORT_SWEEP_DOCUMENTS, limits.expire_max);
+    }
+    limits
 }
 
 /// The shards that this node leads and that have the disk space for a sweep.
@@ -251,6 +265,18 @@ mod tests {
         });
         assert_eq!(mib, [274, 256]);
         assert_eq!(reserve_on_sled(&alone.node) >> 20, 274, "a conversion must leave room for it");
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sweeps_are_short_only_beside_requests() {
+        let alone = crate::shard::tests::Alone::start(Duration::from_millis(1)).await;
+        let admission = &alone.node.admission;
+        assert_eq!(sweep_limits(admission), SweepLimits::new(u64::MAX));
+        admission.answered(false, Duration::ZERO);
+        assert_eq!(sweep_limits(admission).expire_max, SHORT_SWEEP_DOCUMENTS);
+        tokio::time::sleep(HOUSEKEEPING_EVERY).await;
+        assert_eq!(sweep_limits(admission), SweepLimits::new(u64::MAX));
         alone.end().await;
     }
 }

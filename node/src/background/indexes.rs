@@ -153,8 +153,11 @@ fn step_size(map: &ClusterMap, info: &wire::IndexInfo) -> StepSize {
 async fn take_turn(admission: &Admission, leader: &Leader, index: &Arc<Index>, size: &mut StepSize) -> bool {
     let (pacer, started) = (&admission.pacer, Instant::now());
     let allowance = pacer.allowance();
-    let least = if allowance.has_requests { 0 } else { backfill::STEP_DOCUMENTS };
-    let documents = size.within(allowance.step()).max(least);
+    let documents = if allowance.has_requests {
+        size.within(pacer.log_step())
+    } else {
+        size.within(allowance.step()).max(backfill::STEP_DOCUMENTS)
+    };
     let running = leader.machine().index_steps.read().await;
     let worked = logged(Box::pin(backfill::step(leader, index, documents)).await);
     drop(running);

@@ -1,4 +1,4 @@
-//! Paces a node's background work: replica moves, splits and merges, index builds, backups, restores and purges.
+//! Paces a node's background work: replica moves, splits and merges, index builds, bulk writes, backups, restores and purges.
 //!
 //! The byte rate covers snapshots, the log entries that existed when a replica was added, and the documents
 //! that a split or merge copies. Later writes are sent at once, or the copy might never catch up.
@@ -44,6 +44,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(50);
 /// How long a step should take without requests, and with them at the full share. They may have to wait for it.
 const STEP: Duration = Duration::from_millis(25);
 const SHORT_STEP: Duration = Duration::from_millis(5);
+/// A step in a shard's log at the full share, unless writes are known to take longer.
+const LOG_STEP_MIN: Duration = Duration::from_millis(1);
 /// The idle time after a step is at most this many times the step's own.
 const IDLE_TIMES_MAX: f64 = 4.0;
 /// Followers apply a step, and engines write it, after the leader has replied.
@@ -60,7 +62,7 @@ const BURST_REST: Pause = Pause { times: 7, min: Duration::ZERO, max: IDLE_MAX }
 
 pub(crate) struct Pacer {
     bytes_per_second: f64,
-    gives_way: bool,
+    pub gives_way: bool,
     reads: Latency,
     writes: Latency,
     queries: Latency,
@@ -160,6 +162,12 @@ impl Pacer {
         let mut state = self.state.lock();
         let has_requests = self.collect(&mut state);
         Allowance { share: state.share, has_requests }
+    }
+
+    /// How long applying a step of work may take while there are requests. All of a shard's requests wait for it, so it
+    /// takes at most as long as a write usually does.
+    pub(crate) fn log_step(&self) -> Duration {
+        self.writes.usual_mean().unwrap_or_default().clamp(LOG_STEP_MIN, SHORT_STEP).mul_f64(self.share())
     }
 
     /// Notes that background work runs on this node, and adjusts the share. Every wait does this too.

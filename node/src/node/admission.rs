@@ -41,6 +41,11 @@ impl Admission {
         }
     }
 
+    /// Whether bulk writes and sweeps are to take short steps now.
+    pub fn gives_way(&self) -> bool {
+        self.pacer.gives_way && self.scans.has_company()
+    }
+
     /// Records a caller's read or write of documents, to which background work and scans give way.
     pub fn answered(&self, write: bool, took: Duration) {
         self.pacer.answered(write, took);

@@ -30,7 +30,7 @@ use crate::base::fault::reorder;
 use crate::node::Node;
 use crate::raft::{ReadError, Shortcuts};
 use crate::shard::{Clock, Shard, ShardReadError, Wait};
-use crate::transactions::unreadable;
+use crate::transactions::{bulk, unreadable};
 
 mod marks;
 mod merge;
@@ -292,8 +292,7 @@ impl Served {
         Self::new(Answer::Fault(fault), 0, 0)
     }
 
-    fn read(node: &Node, epoch: u64, arrived: Instant, items: Vec<wire::ReadItem>, index: u64) -> Self {
-        node.admission.answered(false, arrived.elapsed());
+    fn read(epoch: u64, items: Vec<wire::ReadItem>, index: u64) -> Self {
         Self::new(Answer::Read(wire::ReadReply { items }), epoch, index)
     }
 
@@ -433,6 +432,14 @@ async fn serve_here(
     let known = |collection: u32| knows(map, collection);
     let shortcuts = Shortcuts { vouches: &request.vouches, lease: allows_lease(request.op.as_ref()) };
     let (caller, reading) = (request.caller, Reading { map, shard: &shard, shortcuts, deadline });
+    // Background work must not give way to its own reads and writes.
+    let is_request = match &request.op {
+        Some(Op::Read(read)) => !read.for_claim,
+        Some(Op::Write(wire::Write { command: Some(command) })) => {
+            caller != borough_net::load::caller::NODE && !bulk::is_bulk(&shard, command, deadline)
+        }
+        _ => true,
+    };
     let result = match request.op {
         Some(Op::Read(read)) => {
             if read.keys.iter().all(|key| known(key.collection)) {
@@ -474,9 +481,8 @@ async fn serve_here(
     match result {
         Ok((answer, index)) => {
             match &answer {
+                _ if !is_request => {}
                 Answer::Read(_) => node.admission.answered(false, arrived.elapsed()),
-                // An index build must not give way to its own steps.
-                Answer::Write(_) if caller == borough_net::load::caller::NODE => {}
                 Answer::Write(_) => node.admission.answered(true, arrived.elapsed()),
                 Answer::Scan(_) | Answer::IndexScan(_) => {
                     node.admission.pacer.answered_query(arrived.elapsed())

@@ -9,6 +9,7 @@ use borough_proto::limits::BATCH_BYTES_MAX;
 use borough_proto::wire;
 use parking_lot::Mutex;
 use prost::Message as _;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 
 /// The [debt](borough_node_storage::store::Space::compaction_debt) at which the limit begins, and the bytes a second that it then allows.
@@ -28,10 +29,26 @@ const TIME_LEFT_MIN: Duration = Duration::from_secs(5);
 /// One attempt's longest wait. The wait for room may follow, and both must end before the sender suspects this node.
 const WAIT_MAX: Duration = Duration::from_millis(500);
 const POLL: Duration = Duration::from_millis(20);
+/// The permits of [`Throttle::turns`].
+pub(crate) const STEP_PERMITS: u32 = 1000;
+/// After one of a job's writes, more are expected for this long.
+const JOB_EXPECTED_FOR: Duration = Duration::from_secs(1);
 
-/// A token bucket. It has no queue, so a small batch passes an import's large ones.
-#[derive(Default)]
-pub(crate) struct Throttle(Mutex<Option<Credit>>);
+/// What the bulk writes of one replica share.
+pub(crate) struct Throttle {
+    /// A token bucket. It has no queue, so a small batch passes an import's large ones.
+    credit: Mutex<Option<Credit>>,
+    /// The step of work that they may have in the log beside other requests (`transactions/bulk.rs`).
+    pub turns: Semaphore,
+    job_until: Mutex<Option<Instant>>,
+}
+
+impl Default for Throttle {
+    fn default() -> Self {
+        let turns = Semaphore::new(STEP_PERMITS as usize);
+        Self { credit: Mutex::default(), turns, job_until: Mutex::default() }
+    }
+}
 
 #[derive(Clone, Copy)]
 struct Credit {
@@ -54,6 +71,14 @@ fn bulk_bytes(command: &wire::Command) -> Option<usize> {
 }
 
 impl Throttle {
+    pub(crate) fn note_job(&self) {
+        *self.job_until.lock() = Some(Instant::now() + JOB_EXPECTED_FOR);
+    }
+
+    pub(crate) fn has_job(&self) -> bool {
+        self.job_until.lock().is_some_and(|until| Instant::now() < until)
+    }
+
     /// Waits until `command` may be logged. Returns false if it should wait longer than one attempt may.
     pub(crate) async fn admit(
         &self,
@@ -77,7 +102,7 @@ impl Throttle {
 
     fn take(&self, bytes: usize, debt: f64) -> bool {
         let rate = (RATE_MAX / ((debt - DEBT_MIN) / DEBT_PER_HALVING).exp2()).max(RATE_MIN);
-        let mut credit = self.0.lock();
+        let mut credit = self.credit.lock();
         let now = Instant::now();
         let earned = |last: Credit| last.bytes + now.saturating_duration_since(last.at).as_secs_f64() * rate;
         let available = credit.map_or(CREDIT_BYTES_MAX, earned).min(CREDIT_BYTES_MAX);

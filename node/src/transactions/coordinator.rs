@@ -45,10 +45,24 @@ const PAUSE_MS_MAX: u64 = 50;
 ///
 /// # Errors
 /// A fault whose outcome says whether anything may have been applied.
-pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Instant) -> Result<Entry, Fault> {
+pub fn write<H: Host>(
+    host: &H,
+    command: wire::Command,
+    deadline: Instant,
+) -> impl Future<Output = Result<Entry, Fault>> {
+    write_in_rounds(host, command, usize::MAX, deadline)
+}
+
+/// Like [`write`], with at most `units_max` units in each round.
+pub(super) async fn write_in_rounds<H: Host>(
+    host: &H,
+    mut command: wire::Command,
+    units_max: usize,
+    deadline: Instant,
+) -> Result<Entry, Fault> {
     let (mut earlier, age_ms) = (Entry::default(), std::mem::take(&mut command.age_ms));
     command.own_hashes = own_hashes(host, &command);
-    if is_plain(host, &command) {
+    if command.units.len() <= units_max && is_plain(host, &command) {
         earlier = host.propose(&mut command, deadline).await?;
         if !earlier.0.units.iter().any(wire::UnitReply::is_blocked) {
             return Ok(earlier);
@@ -57,7 +71,7 @@ pub async fn write<H: Host>(host: &H, mut command: wire::Command, deadline: Inst
     // It computes the claims of every put.
     let effort = command.encoded_len() * REQUEST_PASSES;
     let coordinator = in_place(effort, || Coordinator::new(host, command, earlier, age_ms, deadline));
-    Box::pin(coordinator.run(age_ms > 0)).await
+    Box::pin(coordinator.run(age_ms > 0, units_max)).await
 }
 
 fn has_claims(indexes: &Indexes, op: &wire::Op) -> bool {
@@ -228,7 +242,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
         Ok(Some(turn))
     }
 
-    async fn run(mut self, resent: bool) -> Result<Entry, Fault> {
+    async fn run(mut self, resent: bool, units_max: usize) -> Result<Entry, Fault> {
         let _turn = match self.join_earlier(resent).await {
             Err(fault) if self.done() > 0 => return Err(fault.with_outcome(Outcome::Unknown)),
             result => result?,
@@ -236,8 +250,12 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let mut idle_rounds = 0_u32;
         loop {
             let before = self.done();
-            match self.round().await {
+            match self.round(units_max).await {
                 Ok(()) if self.stale || self.done() == self.transactions.len() => break,
+                Ok(()) if self.done() - before >= units_max => {
+                    idle_rounds = 0;
+                    continue;
+                }
                 Ok(()) => {}
                 Err(fault) if self.done() == 0 => return Err(fault),
                 Err(fault)
@@ -268,9 +286,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
         ))
     }
 
-    async fn round(&mut self) -> Result<(), Fault> {
+    async fn round(&mut self, units_max: usize) -> Result<(), Fault> {
         let mut reserved = None;
-        while let Some(shortage) = self.plan(reserved.take())? {
+        while let Some(shortage) = self.plan(reserved.take(), units_max)? {
             let waited = Box::pin(timeout_at(self.wait.until, shortage.wait())).await;
             let why = "large writes wait for the node's memory";
             reserved = waited
@@ -293,8 +311,9 @@ impl<'h, H: Host> Coordinator<'h, H> {
         self.check_conflicts().await
     }
 
-    /// Plans an attempt for each open unit that does not depend on an earlier one. After a shortage, call it again.
-    fn plan(&mut self, reserved: Option<Reservation>) -> Result<Option<Shortage>, Fault> {
+    /// Plans an attempt for each of the first `units_max` open units that does not depend on an earlier one. After a
+    /// shortage, call it again.
+    fn plan(&mut self, reserved: Option<Reservation>, units_max: usize) -> Result<Option<Shortage>, Fault> {
         let (map, storage, machine) = (self.host.map(), self.host.storage(), self.host.machine());
         let header = Header { time_ms: self.host.now_ms(), ..machine.header() };
         if header.is_closed() {
@@ -306,11 +325,8 @@ impl<'h, H: Host> Coordinator<'h, H> {
         let mut order = Order::default();
         let (mut budget, mut effort) = (self.work_left(), 0);
         let view = machine.rehearsal_view(&storage.space, reserved);
-        for transaction in &mut self.transactions {
-            transaction.attempt = None;
-            if transaction.outcome.is_some() {
-                continue;
-            }
+        self.transactions.iter_mut().for_each(|transaction| transaction.attempt = None);
+        for transaction in self.transactions.iter_mut().filter(|one| one.outcome.is_none()).take(units_max) {
             transaction.follow_documents(&map);
             let mut keys = locks_of(&transaction.unit);
             if order.admits(&transaction.unit, |collection| machine.indexes.load().is_guarded(collection))

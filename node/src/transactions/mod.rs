@@ -4,6 +4,7 @@
 //! of the cluster only through [`Host`].
 
 pub mod backfill;
+pub(crate) mod bulk;
 pub mod claims;
 mod coordinator;
 pub(crate) mod erase;

@@ -124,6 +124,11 @@ impl Latency {
         found
     }
 
+    pub(super) fn usual_mean(&self) -> Option<Duration> {
+        let usual = &self.history.lock().usual;
+        usual.is_enough().then(|| Duration::from_micros(usual.mean() as u64))
+    }
+
     pub(super) fn forget_recent(&self) {
         let mut history = self.history.lock();
         *history = History { usual: take(&mut history.usual), ..History::default() };

@@ -61,6 +61,13 @@ struct PendingRead<'a> {
 }
 
 impl<'a> PendingRead<'a> {
+    /// Background work gives way only to callers' reads.
+    fn note_answered(&self, node: &Node, arrived: Instant) {
+        if !self.read.for_claim {
+            node.admission.answered(false, arrived.elapsed());
+        }
+    }
+
     fn complete(self, node: &Node, served: Served) -> Completed<'a> {
         (self.room.send(served.into_reply(node, self.call)), Some(self.permit))
     }
@@ -216,7 +223,8 @@ impl<'a> PendingGroup<'a> {
                     Next::Read
                 }
                 Some(Ok(ReadNow::Done(items, index))) => {
-                    let served = Served::read(node, self.epoch, arrived, items, index);
+                    waiting.note_answered(node, arrived);
+                    let served = Served::read(self.epoch, items, index);
                     ready.push(waiting.complete(node, served));
                     continue;
                 }
@@ -254,7 +262,10 @@ impl<'a> Detached<'a> {
             }
         };
         let served = match reading.await {
-            Ok((items, index)) => Served::read(node, epoch, arrived, items, index),
+            Ok((items, index)) => {
+                waiting.note_answered(node, arrived);
+                Served::read(epoch, items, index)
+            }
             Err(fault) => Served { epoch, ..Served::fault(fault) },
         };
         waiting.complete(node, served)

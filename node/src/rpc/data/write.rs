@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::raft::Shortcuts;
 use crate::shard::Shard;
 use crate::transactions::subscriptions::Subscription;
-use crate::transactions::{self, Host, Leader, backfill, erase, participant};
+use crate::transactions::{self, Host, Leader, backfill, bulk, erase, participant};
 
 pub(super) async fn serve_write(
     node: &Arc<Node>,
@@ -63,7 +63,11 @@ pub(super) async fn serve_write(
     }
     let several = command.units.iter().map(|unit| unit.ops.len()).sum::<usize>() > 1;
     let erasure = erase::requested_by(&command);
-    let (mut reply, mut index) = transactions::write(&leader, command, deadline).await?;
+    let (mut reply, mut index) = if bulk::is_bulk(&leader.shard, &command, deadline) {
+        Box::pin(bulk::write(&leader, command, deadline)).await?
+    } else {
+        transactions::write(&leader, command, deadline).await?
+    };
     if let Some(erasure) = erasure {
         index = index.max(Box::pin(erase::proceed(&leader, *erasure, &mut reply, deadline)).await?);
     }

@@ -1,0 +1,99 @@
+//! Bulk writes at a leader whose log takes a millisecond of a paused clock to write.
+
+use borough_proto::wire::OpStatus;
+use borough_state::tests::{command, given, put, unit};
+use futures::future::join_all;
+
+use super::*;
+use crate::shard::tests::Alone;
+
+const LONG: Duration = Duration::from_secs(30);
+
+async fn start() -> (Alone, Leader) {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap().on_behalf_of(1);
+    (alone, leader)
+}
+
+fn answer_request(alone: &Alone) {
+    alone.node.admission.answered(false, Duration::ZERO);
+}
+
+/// Creates a hundred documents, and costs several steps.
+fn batch(sequence: u64) -> wire::Command {
+    let document = format!(r#"{{"text":"{}"}}"#, "x".repeat(4000));
+    let create = |item| given(put(&format!("{sequence}-{item}"), &document), |it| it.if_absent = true);
+    let session = Some(wire::Session { id: 1, sequence, ..Default::default() });
+    wire::Command { session, ..command(0, (0..100).map(|item| unit(vec![create(item)])).collect()) }
+}
+
+/// Returns the log index of the batch's last entry.
+async fn create(leader: &Leader, command: wire::Command) -> u64 {
+    let (reply, index) = Box::pin(write(leader, command, Instant::now() + LONG)).await.unwrap();
+    let statuses = reply.units.iter().flat_map(|unit| &unit.ops).map(wire::OpReply::status);
+    assert_eq!(Vec::from_iter(statuses), [OpStatus::Created; 100]);
+    index
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_is_divided_only_beside_requests_and_applied_once() {
+    let (alone, leader) = start().await;
+    let before = alone.shard.group.state.applied();
+    assert_eq!(create(&leader, batch(1)).await, before + 1);
+
+    answer_request(&alone);
+    let entries = create(&leader, batch(2)).await - before - 1;
+    assert!((2..=ENTRIES_MAX as u64).contains(&entries), "{entries} entries");
+
+    // Resends get the first results, however they are divided.
+    create(&leader, batch(1)).await;
+    sleep(LONG).await;
+    create(&leader, batch(2)).await;
+    assert_eq!(alone.shard.machine.header().documents, 200);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_passes_the_batches_that_wait() {
+    let (alone, leader) = start().await;
+    answer_request(&alone);
+    let batches = join_all((1..=8).map(|sequence| create(&leader, batch(sequence))));
+    let request = async {
+        sleep(Duration::from_micros(1)).await;
+        alone.write(1, vec![put("single", "{}")]).await;
+        alone.shard.machine.header().documents
+    };
+    let (_, documents) = tokio::join!(batches, request);
+    assert!(documents < 100, "it has waited for {documents} documents");
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_write_with_time_is_refused_for_lack_of_a_turn() {
+    let (alone, leader) = start().await;
+    let turn = alone.shard.machine.throttle.turns.acquire().await;
+    for (time, expected) in
+        [(LONG, Err((FaultCode::Contended, Outcome::NotApplied))), (REQUEST_DEADLINE_MAX, Ok(100))]
+    {
+        answer_request(&alone);
+        let written = Box::pin(write(&leader, batch(1), Instant::now() + time)).await;
+        let written = written.map(|_| alone.shard.machine.header().documents);
+        assert_eq!(written.map_err(|fault| (fault.code(), fault.outcome())), expected);
+    }
+    drop(turn);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_single_write_is_bulk_only_among_the_batches_of_a_job() {
+    let (alone, leader) = start().await;
+    let single = command(0, vec![unit(vec![put("single", "{}")])]);
+    let is_bulk = |command, time| is_bulk(&leader.shard, command, Instant::now() + time);
+    let batch = batch(1);
+    assert!(!is_bulk(&batch, REQUEST_DEADLINE_MAX) && !is_bulk(&single, LONG));
+    assert!(is_bulk(&batch, LONG) && is_bulk(&single, LONG));
+    assert!(!is_bulk(&single, REQUEST_DEADLINE_MAX));
+    sleep(LONG).await;
+    assert!(!is_bulk(&single, LONG));
+    alone.end().await;
+}
