@@ -127,6 +127,7 @@ fn shard(words: &str) -> (History, Vec<wire::Command>) {
                 let stamp_ms = if word == "forget" { BEGAN_MS } else { TXN.expires_ms + 1 };
                 log.push(wire::Command { stamp_ms, forget: vec![TXN], ..Default::default() });
             }
+            "expired" => log.push(wire::Command { stamp_ms: TXN.expires_ms + 1, ..Default::default() }),
             "prepare" => log.push(entry(Kind::Prepare(0), "other")),
             "prepared" => {
                 let locks = locks_of(&entry(Kind::Prepare(0), "other").units[0]);
@@ -156,6 +157,13 @@ fn every_transaction_is_whole_or_reported() {
         ("purged committed", "prepare prepared", "completed"),
         ("commit forget", "prepare prepared", "completed"),
         ("commit forget", "prepare apply", ""),
+        // A late inquiry leaves an abort record after the commit record is gone.
+        ("commit forget aborted", "prepare apply", ""),
+        ("commit forget forget-late", "prepare prepared", "completed"),
+        ("commit forget-late aborted", "prepare apply", ""),
+        ("commit forget aborted", "", "partial +own"),
+        // A leader whose clock is behind the shard's time drops an expired abort record.
+        ("commit expired forget", "prepare prepared", "doubt +own -other"),
         ("commit forget", "purged later", ""),
         ("purged later", "prepare apply", ""),
         ("commit committed", "", "partial +own"),

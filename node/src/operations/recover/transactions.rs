@@ -55,6 +55,8 @@ pub(crate) struct History {
     pub applied: HashSet<u64>,
     /// As the coordinator: the nonces of dropped records, and whether they are known to be commit records.
     pub forgotten: HashMap<u64, bool>,
+    /// The latest stamp of the entries that were added.
+    pub stamp_ms: u64,
 }
 
 fn commands(shard: &Shard, from: u64) -> impl Iterator<Item = wire::Command> {
@@ -90,9 +92,11 @@ impl History {
     }
 
     pub fn add(&mut self, command: &wire::Command) {
-        // An abort record is dropped only after its transaction has expired.
-        self.forgotten
-            .extend(command.forget.iter().map(|txn| (txn.nonce, command.stamp_ms <= txn.expires_ms)));
+        self.stamp_ms = self.stamp_ms.max(command.stamp_ms);
+        for txn in &command.forget {
+            // An abort record is dropped only after its transaction has expired.
+            *self.forgotten.entry(txn.nonce).or_default() |= self.stamp_ms <= txn.expires_ms;
+        }
         for (txn, kind, _) in steps(command) {
             if matches!(kind, Kind::Resolve(wire::Resolve { commit: true, .. })) {
                 self.applied.insert(txn.nonce);
@@ -108,9 +112,10 @@ impl History {
     /// Whether it has committed `txn` as the coordinator. `None` if its record is gone and could have been either kind.
     fn has_committed(&self, txn: Txn) -> Option<bool> {
         match (self.decisions.get(&txn), self.forgotten.get(&txn.nonce)) {
-            (Some(decision), _) => Some(!decision.participants.is_empty()),
-            (None, Some(&certain)) => certain.then_some(true),
-            (None, None) => Some(false),
+            (Some(decision), _) if !decision.participants.is_empty() => Some(true),
+            // An abort record proves nothing then, because a late inquiry writes one after the commit record is gone.
+            (_, Some(&certain)) => certain.then_some(true),
+            (_, None) => Some(false),
         }
     }
 
