@@ -79,6 +79,8 @@ pub(crate) async fn write(
     }
     let entries = (steps.ceil() as usize).min(ENTRIES_MAX).min(command.units.len()).max(1);
     let units_max = command.units.len().div_ceil(entries);
+    let leader = if entries > 1 { &leader.admitting(&command)? } else { leader };
+    let started = Instant::now();
     let mut writing = Box::pin(coordinator::write_in_rounds(leader, command, units_max, deadline));
     let Ok(written) = timeout(TURN_MAX, &mut writing).await else {
         drop(turn);
@@ -86,7 +88,8 @@ pub(crate) async fn write(
     };
     if steps > entries as f64 {
         // The requests that have queued up behind it catch up.
-        sleep((cost / entries as u32).div_f64(share).min(REST_MAX).min(wait)).await;
+        let entry = cost.min(started.elapsed()) / entries as u32;
+        sleep(entry.div_f64(share).min(REST_MAX).min(wait)).await;
     }
     written
 }

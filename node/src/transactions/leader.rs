@@ -51,6 +51,8 @@ pub struct Leader {
     caller: u64,
     /// The epoch whose references the caller's right to cascade was checked against. No other revision may cascade.
     checked_epoch: u64,
+    /// Its entries are parts of a command that has passed [`Self::admit_writes`] as a whole.
+    is_admitted: bool,
 }
 
 /// The latest epoch whose references the shard is known to have.
@@ -72,7 +74,14 @@ impl Leader {
             .shard()
             .ok_or_else(|| Fault::new(FaultCode::Internal, "the meta group is not a shard"))?;
         let checked_epoch = epoch_of_references(&node.map.get(), &shard.machine);
-        Ok(Self { node: Arc::clone(node), id, shard, caller: caller::NODE, checked_epoch })
+        Ok(Self {
+            node: Arc::clone(node),
+            id,
+            shard,
+            caller: caller::NODE,
+            checked_epoch,
+            is_admitted: false,
+        })
     }
 
     /// Makes its entries, and its steps in other shards, the work of `caller` instead of the node's own.
@@ -98,6 +107,7 @@ impl Leader {
                 shard: shard.clone(),
                 caller: caller::NODE,
                 checked_epoch: epoch_of_references(&map, &shard.machine),
+                is_admitted: false,
             })
             .collect();
         leaders.sort_by_key(Self::id);
@@ -194,7 +204,13 @@ impl Leader {
         Ok(())
     }
 
-    fn admit(&self, command: &wire::Command, cascades: &[wire::Op]) -> Result<(), Fault> {
+    /// Admits `command` for several entries. A refusal after the first would leave its sender without an outcome.
+    pub(super) fn admitting(&self, command: &wire::Command) -> Result<Self, Fault> {
+        self.admit_writes(command).map(|()| Self { is_admitted: true, ..self.clone() })
+    }
+
+    /// The refusals that last, so that a resend would not help.
+    fn admit_writes(&self, command: &wire::Command) -> Result<(), Fault> {
         let level = self.node.disk.level_of(self.shard.group.group);
         if level != wire::DiskLevel::Free && level > reserve::allowed_until(command) {
             let lacks_files = self.node.disk.dir.keeper().lacks_files();
@@ -202,6 +218,15 @@ impl Leader {
             let fault = Fault::new(FaultCode::DiskFull, why);
             // No other node can accept the write until leadership moves.
             return Err(Fault { retry_after_ms: 1000, leader_node: self.node.node_id().get(), ..fault });
+        }
+        let ops = command.units.iter().flat_map(|unit| &unit.ops);
+        self.admit_events(ops.clone())?;
+        self.admit_job_times(ops)
+    }
+
+    fn admit(&self, command: &wire::Command, cascades: &[wire::Op]) -> Result<(), Fault> {
+        if !self.is_admitted {
+            self.admit_writes(command)?;
         }
         if borough_state::txn::spans_shards(command) && self.shard.machine.is_quiet() {
             return Err(participant::quiescing());
@@ -215,18 +240,16 @@ impl Leader {
         if cascades.iter().any(|op| op.stores() && op.collection >= self.map().wire().next_collection) {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
-        let ops = command.units.iter().flat_map(|unit| &unit.ops);
+        let mut ops = command.units.iter().flat_map(|unit| &unit.ops);
         // Apply would ignore the mark, and run the jobs again.
         let is_marked_early =
-            ops.clone().any(|op| op.restored().is_some()) && !self.map().has(Feature::RestoredEvents);
+            ops.any(|op| op.restored().is_some()) && !self.map().has(Feature::RestoredEvents);
         // Replicas of release 0.7 would ignore a filter.
         let is_filtered_early = command.units.iter().any(|unit| unit.filter.is_some())
             && !self.map().has(Feature::WritesByFilter);
         if is_marked_early || is_filtered_early {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
-        self.admit_events(ops.clone())?;
-        self.admit_job_times(ops)?;
         admit_session(&self.shard, command)?;
         admit_outcome(&self.shard, command)
     }

@@ -85,6 +85,23 @@ async fn only_a_write_with_time_is_refused_for_lack_of_a_turn() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_disk_that_fills_refuses_only_whole_batches() {
+    let (alone, leader) = start().await;
+    answer_request(&alone);
+    let fill = async {
+        let mut applied = alone.shard.group.state.applied_index();
+        applied.wait_for(|_| alone.shard.machine.header().documents > 0).await.unwrap();
+        assert!(alone.shard.machine.header().documents < 100);
+        alone.node.disk.full.store(true, std::sync::atomic::Ordering::Relaxed);
+    };
+    tokio::join!(create(&leader, batch(1)), fill);
+    let refused = Box::pin(write(&leader, batch(2), Instant::now() + LONG)).await.unwrap_err();
+    assert_eq!((refused.code(), refused.outcome()), (FaultCode::DiskFull, Outcome::NotApplied));
+    assert_eq!(alone.shard.machine.header().documents, 100);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_single_write_is_bulk_only_among_the_batches_of_a_job() {
     let (alone, leader) = start().await;
     let single = command(0, vec![unit(vec![put("single", "{}")])]);
