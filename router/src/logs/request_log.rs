@@ -75,7 +75,6 @@ pub fn write(
     let outcome = problem.and_then(|problem| serde_json::to_value(problem.outcome).ok());
     let shape = head.extensions.get::<ShapeSlot>().and_then(|slot| slot.0.get());
     tracing::warn!(
-        target: "borough_router::request_log",
         request_id = head.headers.get(headers::REQUEST_ID).and_then(|id| id.to_str().ok()),
         trace_id = context.map(|context| format!("{:032x}", context.trace_id)),
         route = route.name(),

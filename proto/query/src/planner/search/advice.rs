@@ -80,8 +80,7 @@ pub(super) fn ideal(scope: &Scope<'_>, terms: &Terms<'_>) -> wire::IndexInfo {
     }
     fields.extend(last);
     let partition_scope = scope.partition.is_some();
-    let keeps_nulls = partition_scope && scope.map.has(Feature::NullRows);
-    wire::IndexInfo { fields, partition_scope, keeps_nulls, ..Default::default() }
+    wire::IndexInfo { fields, partition_scope, keeps_nulls: partition_scope, ..Default::default() }
 }
 
 /// The problem for a query that no index serves, with the best advice for it.
