@@ -24,6 +24,9 @@ const WAIT_MAX: Duration = Duration::from_millis(500);
 const TURN_MAX: Duration = Duration::from_secs(1);
 /// What storing a document or an index row takes, beyond the shard's estimate of the work on its JSON.
 const KEY: Duration = Duration::from_micros(8);
+/// Every part of a costlier write would still exceed a step by far, and the leader would have to rehearse each. Only the
+/// limits on unapplied work hold it back.
+const COST_MAX: Duration = Duration::from_millis(100);
 /// Each entry has a cost of its own, and repeats the results of the whole batch.
 const ENTRIES_MAX: usize = 8;
 /// The longest rest after an entry that exceeds a step and cannot be divided.
@@ -69,6 +72,9 @@ pub(crate) async fn write(
     }
     let share = node.admission.pacer.note_work().share;
     let cost = cost_of(leader, &command).await;
+    if cost > COST_MAX {
+        return coordinator::write(leader, command, deadline).await;
+    }
     let steps = cost.div_duration_f64(node.admission.pacer.log_step());
     let permits = (steps.min(1.0) * f64::from(STEP_PERMITS)).ceil() as u32;
     let wait = WAIT_MAX.min(deadline.saturating_duration_since(Instant::now()) / 4);

@@ -1,7 +1,7 @@
 //! Bulk writes at a leader whose log takes a millisecond of a paused clock to write.
 
 use borough_proto::wire::OpStatus;
-use borough_state::tests::{command, given, put, unit};
+use borough_state::tests::{command, given, merge, put, unit};
 use futures::future::join_all;
 
 use super::*;
@@ -50,6 +50,20 @@ async fn a_batch_is_divided_only_beside_requests_and_applied_once() {
     sleep(LONG).await;
     create(&leader, batch(2)).await;
     assert_eq!(alone.shard.machine.header().documents, 200);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_very_costly_batch_is_not_divided() {
+    let (alone, leader) = start().await;
+    alone.write(1, vec![put("large", &format!(r#"{{"text":"{}"}}"#, "x".repeat(1_000_000)))]).await;
+    // The preconditions fail, so that the test takes no time.
+    let patch = given(merge("large", "{}"), |it| it.if_absent = true);
+    let costly = command(0, vec![unit(vec![patch]); 40]);
+    let before = alone.shard.group.state.applied();
+    answer_request(&alone);
+    let (_, index) = Box::pin(write(&leader, costly, Instant::now() + LONG)).await.unwrap();
+    assert_eq!(index, before + 1);
     alone.end().await;
 }
 
