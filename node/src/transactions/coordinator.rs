@@ -258,9 +258,11 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 }
                 Ok(()) => {}
                 Err(fault) if self.done() == 0 => return Err(fault),
+                // Only a resend renews the check, so without one every later round would be refused too.
                 Err(fault)
                     if matches!(fault.code(), FaultCode::Contended | FaultCode::DeadlineExceeded)
-                        && fault.outcome() == Outcome::NotApplied => {}
+                        && fault.outcome() == Outcome::NotApplied
+                        && !self.host.is_check_outdated() => {}
                 // Some units are applied. The session tells a retry which ones.
                 Err(fault) => return Err(fault.with_outcome(Outcome::Unknown)),
             }

@@ -363,6 +363,12 @@ impl Host for Leader {
         Some(self.node.config.limits.request_work_max)
     }
 
+    fn is_check_outdated(&self) -> bool {
+        // A participant can have a revision before this shard does.
+        self.checked_epoch < self.shard.machine.indexes.load().revision()
+            || self.map().revised_references().any(|info| self.checked_epoch < info.revision)
+    }
+
     async fn propose(&self, command: &mut wire::Command, deadline: Instant) -> Result<Entry, Fault> {
         // First, so that the checks and the stamp are not outdated by the wait.
         let room = self.take_room(command, deadline).await?;

@@ -60,6 +60,11 @@ pub trait Host: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Whether a reference has changed since the caller's right to cascade was checked.
+    fn is_check_outdated(&self) -> bool {
+        false
+    }
+
     /// For transaction ids and jitter.
     fn random(&self) -> u64 {
         rand::random()

@@ -332,8 +332,8 @@ mod tests {
         alone.end().await;
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_participant_cascades_only_by_the_references_that_its_coordinator_has_checked() {
+    /// A shard whose reference has changed in epoch 5, with the map of epoch 6, and a leader from before that.
+    async fn after_a_revision() -> (Alone, Leader) {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
         let on_delete = wire::reference::OnDelete::Cascade.into();
@@ -353,6 +353,33 @@ mod tests {
             ..Default::default()
         };
         assert!(alone.node.map.offer(Arc::new(ClusterMap::try_from(map).unwrap())));
+        (alone, leader)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_a_changed_reference_interrupts_is_sent_again_at_once() {
+        let (alone, outdated) = after_a_revision().await;
+        let session = Some(wire::Session { id: 1, sequence: 1, ..Default::default() });
+        // A deletion does not share an entry with an earlier write of its id.
+        let batch = wire::Command {
+            session,
+            ..command(0, vec![unit(vec![put("a", "{}")]), unit(vec![delete("a")])])
+        };
+        let started = Instant::now();
+        let fault = transactions::write(&outdated, batch.clone(), background_deadline()).await.unwrap_err();
+        assert_eq!((fault.code(), fault.outcome()), (FaultCode::Contended, wire::Outcome::Unknown));
+        assert!(started.elapsed() < Duration::from_millis(100), "{:?}", started.elapsed());
+
+        let leader = Leader::new(&alone.node, alone.shard.clone()).unwrap();
+        let (reply, _) = transactions::write(&leader, batch, background_deadline()).await.unwrap();
+        let statuses = reply.units.iter().flat_map(|unit| &unit.ops).map(wire::OpReply::status);
+        assert_eq!(Vec::from_iter(statuses), [OpStatus::Created, OpStatus::Deleted]);
+        alone.end().await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_participant_cascades_only_by_the_references_that_its_coordinator_has_checked() {
+        let (alone, leader) = after_a_revision().await;
         let (again, later) = (Some(FaultCode::Contended), Some(FaultCode::NotFresh));
         for (checked_epoch, expected) in [(4, again), (5, None), (6, None), (7, later)] {
             let participant = leader.clone().serving(&wire::Steps { checked_epoch, ..Default::default() });
