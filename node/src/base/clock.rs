@@ -16,6 +16,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use borough_proto::limits::IDEMPOTENCY_RETENTION;
 use nix::time::ClockId;
 use parking_lot::Mutex;
+use tokio::sync::Notify;
 use tracing::{info, warn};
 
 use vote::Poll;
@@ -98,6 +99,8 @@ pub(crate) struct Standing {
     pub confirmed: AtomicBool,
     /// It may step far forward once a majority answers, which would end every TTL that was counted from it.
     pub in_doubt: AtomicBool,
+    /// Wakes its waiters when it steps.
+    pub stepped: Notify,
 }
 
 impl Standing {
@@ -119,6 +122,7 @@ pub(crate) fn follow(poll: &Poll, standing: &Standing) {
     drop(clock);
     standing.confirmed.fetch_or(confirmed, Ordering::AcqRel);
     if step_seconds.abs() > 0.0 {
+        standing.stepped.notify_waiters();
         warn!(step_seconds, "node time stepped; expiry now uses the new time");
     }
 }

@@ -304,6 +304,8 @@ impl Watching {
         if !std::mem::replace(&mut self.first, false) {
             tokio::select! {
                 changed = self.map.changed() => changed.ok()?,
+                // A router would otherwise give new tokens the old time.
+                () = self.node.clock.stepped.notified() => {}
                 () = tokio::time::sleep(WATCH_KEEPALIVE) => {
                     // The watcher then tries another node, which may know of revoked tokens.
                     if crate::node::health::is_cut_off(&self.node) {
