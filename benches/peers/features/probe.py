@@ -2,7 +2,8 @@
 
 usage: probe.py ADDRESS GET|PUT PATH
 
-A request that the one before it has delayed counts from when it was due. A failure ends the program.
+Like the requests of different users, they do not wait for each other. If all connections are taken, the time until one
+is free counts too. A failure ends the program.
 """
 
 import json
@@ -10,35 +11,48 @@ import select
 import sys
 import time
 from http.client import HTTPConnection
+from typing import Any
 
-PER_SECOND = 400
+PER_SECOND, CONNECTIONS = 400, 64
 DOCUMENT = json.dumps({"text": "x" * 290}).encode()
 
 
 def main() -> None:
     address, method, path = sys.argv[1:]
-    connection = HTTPConnection(address, timeout=60)
 
-    def send(method: str) -> None:
+    def send(connection: HTTPConnection, method: str) -> None:
         connection.request(method, path, DOCUMENT if method == "PUT" else None, {"Content-Type": "application/json"})
+
+    def receive(connection: HTTPConnection) -> None:
         response = connection.getresponse()
         if (reply := response.read()) and response.status >= 300:
             sys.exit(f"{method} {path}: {reply.decode()}")
 
-    send("PUT")
+    free = [HTTPConnection(address, timeout=60) for _ in range(CONNECTIONS)]
+    for connection in free:
+        connection.connect()
+    send(free[-1], "PUT")
+    receive(free[-1])
     print("ready", flush=True)
-    latencies, due = [], time.monotonic()
-    while True:
-        due += 1 / PER_SECOND
-        early = due - time.monotonic()
-        if select.select([sys.stdin], [], [], max(early, 0))[0]:
-            break
-        start = time.monotonic() if early > 0 else due
-        send(method)
-        latencies.append(time.monotonic() - start)
-    # The requests that a last stall has kept from being sent have waited too.
-    late = time.monotonic() - due
-    print(json.dumps(latencies + [late - n / PER_SECOND for n in range(int(late * PER_SECOND))]))
+    sent: dict[Any, tuple[HTTPConnection, float]] = {}
+    latencies, due, inputs, has_waited = [], time.monotonic(), [sys.stdin], False
+    while inputs or sent:
+        if inputs and free and due <= (now := time.monotonic()):
+            connection = free.pop()
+            sent[connection.sock] = connection, due if has_waited else now
+            send(connection, method)
+            due += 1 / PER_SECOND
+            has_waited = not free or (has_waited and due <= now)
+        seconds = max(due - time.monotonic(), 0) if inputs and free else None
+        for ready in select.select([*inputs, *sent], [], [], seconds)[0]:
+            if ready is sys.stdin:
+                inputs = []
+                continue
+            connection, start = sent.pop(ready)
+            receive(connection)
+            latencies.append(time.monotonic() - start)
+            free.append(connection)
+    print(json.dumps(latencies))
 
 
 if __name__ == "__main__":
