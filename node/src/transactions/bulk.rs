@@ -29,6 +29,8 @@ const KEY: Duration = Duration::from_micros(8);
 const COST_MAX: Duration = Duration::from_millis(100);
 /// Each entry has a cost of its own, and repeats the results of the whole batch.
 const ENTRIES_MAX: usize = 8;
+/// The fewest documents to which a write by filter is shortened. Each entry stores an idempotency record.
+const OPERATIONS_MIN: usize = 24;
 /// The longest rest after an entry that exceeds a step and cannot be divided.
 const REST_MAX: Duration = Duration::from_millis(50);
 
@@ -57,13 +59,25 @@ async fn cost_of(leader: &Leader, command: &wire::Command) -> Duration {
     Duration::from_nanos(estimate.map_or(0, |estimate| estimate.cost as u64)) + KEY * keys as u32
 }
 
+/// Lets a write by filter that costs several `steps` end after the first. Its sender makes new batches of the rest.
+fn shorten(leader: &Leader, command: &mut wire::Command, steps: f64) {
+    let [wire::Unit { ops, filter: Some(filter), .. }] = command.units.as_mut_slice() else { return };
+    let indexes = leader.machine().indexes.load();
+    // Documents that refer to each other, or trade unique values, may be writable only together.
+    let is_entangled =
+        |op: &wire::Op| indexes.is_guarded(op.collection) || coordinator::has_claims(&indexes, op);
+    if steps > 1.0 && !ops.first().is_some_and(is_entangled) {
+        filter.operations_max = Some(((ops.len() as f64 / steps) as usize).max(OPERATIONS_MIN) as u32);
+    }
+}
+
 /// Like [`coordinator::write`], for a command that [`is_bulk`].
 ///
 /// # Errors
 /// Also `Contended`, if its turn has not come and its sender has time to try again.
 pub(crate) async fn write(
     leader: &Leader,
-    command: wire::Command,
+    mut command: wire::Command,
     deadline: Instant,
 ) -> Result<Entry, Fault> {
     let node = leader.node();
@@ -83,6 +97,7 @@ pub(crate) async fn write(
         let why = "bulk writes wait for the shard's other requests";
         return Err(Fault::new(FaultCode::Contended, why).with_outcome(Outcome::NotApplied));
     }
+    shorten(leader, &mut command, steps);
     let entries = (steps.ceil() as usize).min(ENTRIES_MAX).min(command.units.len()).max(1);
     let units_max = command.units.len().div_ceil(entries);
     let leader = if entries > 1 { &leader.admitting(&command)? } else { leader };

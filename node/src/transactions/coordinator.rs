@@ -74,7 +74,7 @@ pub(super) async fn write_in_rounds<H: Host>(
     Box::pin(coordinator.run(age_ms > 0, units_max)).await
 }
 
-fn has_claims(indexes: &Indexes, op: &wire::Op) -> bool {
+pub(super) fn has_claims(indexes: &Indexes, op: &wire::Op) -> bool {
     indexes.of(op.collection).any(|index| index.info.has_claims())
 }
 

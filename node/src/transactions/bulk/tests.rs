@@ -1,7 +1,7 @@
 //! Bulk writes at a leader whose log takes a millisecond of a paused clock to write.
 
 use borough_proto::wire::OpStatus;
-use borough_state::tests::{command, given, merge, put, unit};
+use borough_state::tests::{command, delete, given, merge, put, unit};
 use futures::future::join_all;
 
 use super::*;
@@ -50,6 +50,30 @@ async fn a_batch_is_divided_only_beside_requests_and_applied_once() {
     sleep(LONG).await;
     create(&leader, batch(2)).await;
     assert_eq!(alone.shard.machine.header().documents, 200);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_write_by_filter_ends_early_only_beside_requests() {
+    let (alone, leader) = start().await;
+    let delete_all = async || {
+        let ids = || (0..200).map(|id: u32| id.to_string());
+        alone.write(1, ids().map(|id| put(&id, "{}")).collect()).await;
+        let filtered =
+            wire::Unit { filter: Some(Box::default()), ..unit(ids().map(|id| delete(&id)).collect()) };
+        let (reply, _) =
+            Box::pin(write(&leader, command(0, vec![filtered]), Instant::now() + LONG)).await.unwrap();
+        let left = reply.units[0].ops.iter().filter(|op| op.more).count();
+        assert_eq!(alone.shard.machine.header().documents, left as u64);
+        left
+    };
+    let map =
+        wire::ClusterMap { epoch: 1, format: borough_proto::cluster::format::CURRENT, ..Default::default() };
+    assert!(alone.node.map.offer(std::sync::Arc::new(map.try_into().unwrap())));
+    assert_eq!(delete_all().await, 0);
+    answer_request(&alone);
+    let left = delete_all().await;
+    assert!((1..=200 - OPERATIONS_MIN).contains(&left), "{left} are left");
     alone.end().await;
 }
 

@@ -21,11 +21,6 @@ use crate::apply::parts::UnitState;
 const BYTES_MAX: usize = 1 << 20;
 const CASCADED_MAX: usize = 200;
 
-/// Whether a unit with a filter has done enough.
-pub(super) fn is_full(unit: &UnitState, touched_bytes: usize) -> bool {
-    touched_bytes + unit.cascaded_bytes >= BYTES_MAX || unit.cascaded.len() >= CASCADED_MAX
-}
-
 /// A unit's filter, which is parsed when the first document needs it.
 pub(super) struct Filter<'a> {
     sent: &'a wire::WriteFilter,
@@ -35,6 +30,13 @@ pub(super) struct Filter<'a> {
 impl<'a> Filter<'a> {
     pub fn new(sent: &'a wire::WriteFilter) -> Self {
         Self { sent, parsed: OnceCell::new() }
+    }
+
+    /// Whether the unit has done enough after `operations`. It always runs its first.
+    pub fn is_full(&self, unit: &UnitState, operations: usize, touched_bytes: usize) -> bool {
+        touched_bytes + unit.cascaded_bytes >= BYTES_MAX
+            || unit.cascaded.len() >= CASCADED_MAX
+            || self.sent.operations_max.is_some_and(|max| operations >= max.max(1) as usize)
     }
 
     /// Whether `op` is to change the `live` document, whose body `lookup` reads. Nothing matches a malformed filter.

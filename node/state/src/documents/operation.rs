@@ -10,7 +10,7 @@ use borough_proto::wire::{self, OpStatus};
 use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
-use super::filter::{self, Filter};
+use super::filter::Filter;
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
 use super::{add, merge, update};
@@ -60,7 +60,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<(), Stop> {
         let mut touched_bytes = 0;
         for (op, slot) in ops.iter().zip(self.entry.slot..) {
-            if filter.is_some() && filter::is_full(&self.unit, touched_bytes) {
+            if filter.is_some_and(|filter| filter.is_full(&self.unit, replies.len(), touched_bytes)) {
                 replies.resize(ops.len(), wire::OpReply { more: true, ..status(OpStatus::Skipped) });
                 break;
             }

@@ -95,6 +95,21 @@ fn a_unit_of_large_documents_ends_early() {
 }
 
 #[test]
+fn a_unit_ends_where_its_leader_says() {
+    for (operations_max, expected) in [(0, [Deleted, Skipped, Skipped]), (2, [Deleted, Deleted, Skipped])] {
+        let (mut shard, ids) = (Shard::default(), ["a", "b", "c"]);
+        for id in ids {
+            shard.op(0, put(id, "{}"));
+        }
+        let mut unit = filtered("", ids.map(delete).into());
+        unit.filter.as_mut().unwrap().operations_max = Some(operations_max);
+        let reply = apply(&mut shard, unit);
+        assert_eq!(statuses(&reply), expected);
+        assert!(reply.ops.iter().all(|op| op.more == (op.status() == Skipped)), "{reply:?}");
+    }
+}
+
+#[test]
 fn a_prepare_writes_only_its_matches() {
     let mut shard = Shard::default();
     shard.op(0, put("a", r#"{"n":1}"#));

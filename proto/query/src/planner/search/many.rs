@@ -23,7 +23,10 @@ impl Search {
         let wire::Select { filter: text, ignore_case, folds_unicode, tokenizer, .. } =
             scope.selection(Access::Scan { reverse: false }).select;
         let is_stricter = self.request.filter.as_ref().is_some_and(|text| stricter::than_if(&scope, text));
-        Ok((wire::WriteFilter { text, ignore_case, folds_unicode, tokenizer }, !is_stricter))
+        Ok((
+            wire::WriteFilter { text, ignore_case, folds_unicode, tokenizer, operations_max: None },
+            !is_stricter,
+        ))
     }
 }
 
@@ -55,7 +58,7 @@ impl Refinement {
     /// # Errors
     /// When the filter is malformed.
     pub fn of_write(filter: &wire::WriteFilter) -> Result<Self, Invalid> {
-        let wire::WriteFilter { text, ignore_case, folds_unicode, tokenizer } = filter.clone();
+        let wire::WriteFilter { text, ignore_case, folds_unicode, tokenizer, .. } = filter.clone();
         // A write has no order, so its bounds on `id` compare text.
         let id_order = IdOrder::Text.into();
         Self::new(&wire::Select {
