@@ -1,6 +1,7 @@
 /** JSON that keeps large integers, also where `JSON.parse` does not show a number's source text. */
 
 import { invalid, isBoroughError } from "./error.js";
+import { ORDINARY_DEPTH_MAX } from "./limits.js";
 import { randomWords } from "./platform.js";
 import { kindOf, lossOf } from "./values.js";
 
@@ -49,7 +50,8 @@ function parseMarked(text: string, chosen: (token: string) => boolean): unknown 
 /** Like `JSON.parse`, but an integer that a `number` cannot hold exactly becomes a `bigint`. */
 export function parseJson(text: string): unknown {
   const plain: unknown = JSON.parse(text);
-  return /(?:^|[:,[\s-])\d{16}/.test(text) ? parseMarked(text, isLarge) : plain;
+  // 2 ** 53 has 16 digits, and starts with a 9.
+  return /(?:^|[:,[\s-])(?:9|\d\d)\d{15}/.test(text) ? parseMarked(text, isLarge) : plain;
 }
 
 /** The same for text that is known to be JSON, but every number keeps its digits, as a `Spelling` if need be. */
@@ -60,6 +62,18 @@ export function parseExact(text: string): unknown {
 /** A copy with the same JSON, which later changes to `value` do not reach. */
 export function snapshot(value: unknown): unknown {
   return parseExact(stringifyJson(value));
+}
+
+/** Whether `JSON.stringify` alone certainly writes it right. The limit on `depth` ends a cycle. */
+function isOrdinary(value: unknown, depth: number): boolean {
+  if (typeof value === "number") return Math.abs(value) <= Number.MAX_SAFE_INTEGER;
+  if (!hasMembers(value)) return typeof value === "string" || typeof value === "boolean" || value === null || value === undefined;
+  const prototype: unknown = Object.getPrototypeOf(value);
+  if (prototype === Date.prototype) return !Object.hasOwn(value, "toJSON") && !Number.isNaN(Number(value));
+  if (depth === 0 || "toJSON" in value || "then" in value || Symbol.asyncIterator in value || Symbol.toStringTag in value) return false;
+  if (prototype !== Object.prototype && prototype !== Array.prototype) return false;
+  for (const member of Array.isArray(value) ? value : Object.values(value)) if (!isOrdinary(member, depth - 1)) return false;
+  return true;
 }
 
 /** Like `JSON.stringify`, but writes a `bigint`, and refuses values that it would silently lose. */
@@ -89,6 +103,7 @@ export function stringifyJson(root: unknown): string {
     return value;
   }
   try {
+    if (isOrdinary(root, ORDINARY_DEPTH_MAX)) return JSON.stringify(root);
     const text = JSON.stringify(root, replace);
     return mark ? text.replace(new RegExp(`"${mark}(\\d+)"`, "g"), (_, position: string) => texts[Number(position)] ?? "") : text;
   } catch (cause) {

@@ -30,6 +30,8 @@ export const TAILS_MAX = 16;
 export const PAGE_SIZE_MAX = 1000;
 /** The keys that one iteration of a query remembers. */
 export const SEEN_KEYS_MAX = 1_000_000;
+/** A deeper value is written as JSON in the slower way. */
+export const ORDINARY_DEPTH_MAX = 64;
 /** A program does not arrive by chance at a stored number that reads with this many digits. */
 export const TELLING_DIGITS = 15;
 

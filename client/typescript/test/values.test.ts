@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Readable } from "node:stream";
 import { after, test } from "node:test";
 import { runInNewContext } from "node:vm";
-import { and, Borough, not, or, setStrictOptions, stringifyJson, type Data, type Op, type Transaction } from "borough-client";
+import { and, Borough, not, or, parseJson, setStrictOptions, stringifyJson, type Data, type Op, type Transaction } from "borough-client";
 import { startCluster } from "borough-client/testing";
 import { fails, faulty, schema } from "./faults.js";
 import { bury, digits, forSeeds, object, pick, some } from "./generate.js";
@@ -468,4 +468,14 @@ test("an unknown option is ignored if it has no value, or without strict options
   const request = { timeoutMs: 30_000, user: "ada" };
   assert.ok(await docs.get("shared", request));
   await fails(docs.count(undefined, { partition: undefined }), "invalid-argument");
+});
+
+test("ordinary JSON is written and read in one native pass", (t) => {
+  const value = { micros: 1_799_428_732_000_000, at: new Date(0), list: [1.5, null, { yes: true, no: undefined }] };
+  const [stringify, parse] = [t.mock.method(JSON, "stringify"), t.mock.method(JSON, "parse")];
+  const text = stringifyJson(value);
+  parseJson(text);
+  assert.deepEqual([stringify, parse].map(({ mock }) => mock.calls.map((call) => call.arguments)), [[[value]], [[text]]]);
+  const edges = [2 ** 53 - 1, 2n ** 53n, -(2n ** 53n), 10n ** 16n];
+  for (const edge of edges) assert.deepEqual(parseJson(`[${edge}]`), [edge]);
 });
