@@ -20,9 +20,9 @@ from store import Store
 HERE = Path(__file__).resolve().parent
 # Most of a case's time is spent waiting.
 CASES_AT_ONCE = 24
-FULL_ONLY = ("python-httpx", "asyncio-httpx")
+FULL_ONLY = ("own-fetch", "python-httpx", "asyncio-httpx")
 # More would leave the cluster too little CPU. `--driver` selects the others.
-UNDER_LOAD = ("rust", "node-fetch", "python", "asyncio")
+UNDER_LOAD = ("rust", "typescript", "python", "asyncio")
 
 
 def commands(rust_driver: Path) -> dict[str, list[str | Path]]:
@@ -32,6 +32,7 @@ def commands(rust_driver: Path) -> dict[str, list[str | Path]]:
         "rust": [rust_driver],
         "typescript": typescript,
         "node-fetch": [*typescript, "--node-fetch"],
+        "own-fetch": [*typescript, "--own-fetch"],
         "python": python,
         "asyncio": [*python, "--asyncio"],
         "python-httpx": [*python, "--httpx"],

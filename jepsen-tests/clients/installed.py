@@ -31,9 +31,8 @@ MODULE_SETTINGS = (("commonjs", "node10"), ("node16", "node16"), ("nodenext", "n
 
 NODE_FIRST_WRITE = """
 import { Borough } from "borough-client";
-import { nodeFetch } from "borough-client/node";
 
-const users = new Borough({ fetch: nodeFetch() }).collection("users");
+const users = new Borough().collection("users");
 await users.put("42", { name: "Ada" });
 console.log((await users.get("42"))?.data.name);
 """

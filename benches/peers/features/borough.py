@@ -309,7 +309,7 @@ class Borough(System):
         source = f"PYTHONPATH={ROOT / 'client/python/src'}"
         python = ["env", source, sys.executable, "-B", DRIVERS / "python.py"]
         drivers: dict[str, Sequence[object]] = {
-            "typescript": ["node", DRIVERS / "typescript.ts", "--node-fetch"],
+            "typescript": ["node", DRIVERS / "typescript.ts"],
             "python": python,
             "asyncio": [*python, "--asyncio"],
             "rust": [rust_driver],

@@ -1,7 +1,7 @@
 /** One call of the user's: its deadline, its idempotency key, and what its attempts may have done. */
 
 import { BoroughError, invalid, isFinal } from "./error.js";
-import { DOUBTED_KEYS_MAX, KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS } from "./limits.js";
+import { DOUBTED_KEYS_MAX, KEY_PREFIX_MAX, PAUSE_MAX_MS, PAUSE_MIN_MS, TIMER_MAX_MS } from "./limits.js";
 import { onAbort } from "./platform.js";
 import type { Seen } from "./session.js";
 import type { Revive } from "./stored.js";
@@ -16,8 +16,7 @@ export interface Core {
 }
 
 export function checkTimeout(ms: number): number {
-  // Timers overflow above this.
-  if (typeof ms === "number" && ms > 0 && ms < 2 ** 31) return ms;
+  if (typeof ms === "number" && ms > 0 && ms <= TIMER_MAX_MS) return ms;
   throw invalid(`${ms} is not a valid timeout in milliseconds`);
 }
 

@@ -33,7 +33,7 @@ export function noResponse(message: string, thrown: unknown): BoroughError {
   const cause = thrown instanceof BodyFailed ? thrown.cause : thrown;
   const code = codeOf(cause);
   const remedy = UNKNOWN_CA.test(code)
-    ? "; to trust a private CA, use nodeFetch() with its path in BOROUGH_CA, or its PEM text as `ca`"
+    ? "; to trust a private CA, put its path in BOROUGH_CA, or give nodeFetch() its PEM text as `ca`"
     : "";
   // There was no connection to send the request on.
   const unsent = cause === thrown && (NO_TLS.test(code) || NO_CONNECTION.test(code));

@@ -26,6 +26,8 @@ export interface Outgoing {
   headers: Record<string, string>;
   body: string | undefined;
   signal: AbortSignal | undefined;
+  /** It does not wait for a free connection, and keeps no other request from one. */
+  background?: boolean | undefined;
 }
 
 export interface Incoming {
@@ -37,15 +39,23 @@ export interface Incoming {
 /** `router` and `path` together are the URL. It fails after `timeoutMs`. */
 export type Exchange = (router: string, path: string, request: Outgoing, timeoutMs: number) => Promise<Incoming>;
 
-/** What a `fetch` of this package does, without the signal and the URL that each call of it would need. */
-export const shortcuts = new WeakMap<Fetch, Exchange>();
+export const globalFetch: Fetch = (url, init) => globalThis.fetch(url, init);
+
+/** What an aborted `fetch` throws. A signal's own reason could pass for a failure to connect, which would mean that nothing was sent. */
+export function aborted(): Error {
+  return new DOMException("This operation was aborted", "AbortError");
+}
+
+export function headersOf(all: Record<string, string | string[] | undefined>): Incoming["headers"] {
+  return { get: (name) => all[name]?.toString() ?? null };
+}
 
 export function exchangeOf(fetch: Fetch): Exchange {
-  return async (router, path, request, timeoutMs) => {
+  return async (router, path, { method, headers, body, signal }, timeoutMs) => {
     const controller = new AbortController();
-    const forget = alarm(timeoutMs, request.signal, () => controller.abort());
+    const forget = alarm(timeoutMs, signal, () => controller.abort());
     try {
-      const response = await fetch(router + path, { ...request, signal: controller.signal, redirect: "manual" });
+      const response = await fetch(router + path, { method, headers, body, signal: controller.signal, redirect: "manual" });
       return { status: response.status, headers: response.headers, bytes: await readBody(response) };
     } finally {
       forget();

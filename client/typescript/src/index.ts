@@ -1,4 +1,4 @@
-/** The Borough client. It needs only `fetch`, so nothing imported from here may use Node's modules. */
+/** The Borough client. It needs only `fetch`, so nothing here may import Node's modules. */
 
 export type { AggregateOptions, Aggregation, Group } from "./aggregate.js";
 export { BatchError } from "./batch.js";

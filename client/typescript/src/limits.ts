@@ -1,6 +1,10 @@
 /** The client's limits and intervals. Bundlers inline them only while this module imports nothing. */
 
 // Requests and retries
+/** Timers overflow above this. */
+export const TIMER_MAX_MS = 2_147_483_647;
+/** To each router, besides those of long polls and leases. */
+export const CONNECTIONS_MAX = 64;
 export const PAUSE_MIN_MS = 20;
 export const PAUSE_MAX_MS = 1000;
 /** A key has at most 256 bytes, and this leaves room for the number of a part. */

@@ -67,6 +67,7 @@ export class Subscription<T> {
     const { timeoutMs = this.#core.transport.timeoutMs + 2 * waitMs } = options;
     return send(readCall(this.#core, `pull ${this.name}`, { signal, timeoutMs }), {
       path: "/v1/-:pull",
+      background: waitMs > 0,
       body: stringifyJson(body),
       decode: ({ body }) =>
         itemsOf<Record<string, unknown>>(body).map(({ ackId, attempt, event }) => {
@@ -108,6 +109,7 @@ export class Subscription<T> {
       try {
         const items = await send(call, {
           path: `/v1/-:${method}`,
+          background: true,
           body: stringifyJson({ subscription: this.name, ackIds, ...members }),
           decode: ({ body }) => itemsOf<{ status: number }>(body, part.length),
         });

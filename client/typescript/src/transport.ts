@@ -8,10 +8,12 @@
 import { Cache, type Scope } from "./cache.js";
 import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
-import { exchangeOf, shortcuts, type Exchange, type Fetch, type Incoming } from "./exchange.js";
+import type { Exchange, Fetch, Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
 import { ATTEMPT_MIN_MS, PROBE_MS, PROBE_PAUSE_MAX_MS, PROBE_PAUSE_MIN_MS } from "./limits.js";
 import { ROUTER_TIMEOUT_MAX_MS, UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
+import { linkOf } from "./node/link.js";
+import type { Pool } from "./node/pool.js";
 import { checkOptions } from "./options.js";
 import { isTlsFailure, noResponse } from "./platform.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
@@ -28,7 +30,7 @@ export interface ClientOptions {
   token?: string | TokenProvider | undefined;
   /** The deadline of each call, with all its attempts. Default: 10,000. */
   timeoutMs?: number | undefined;
-  /** Replaces the global `fetch`. In Node.js, `nodeFetch()` from `borough-client/node` takes less CPU. */
+  /** Sends the requests. Default: in Node.js a faster way with bounded connections, and elsewhere the global `fetch`. */
   fetch?: Fetch | undefined;
   /** Keeps up to this many bytes of documents, for `get` with `maxStaleMs`. Default: none. */
   cacheBytes?: number | undefined;
@@ -57,6 +59,8 @@ export interface Request<R> {
   headers?: Record<string, string>;
   /** Replaces the call's idempotency key. */
   key?: string;
+  /** Long polls and leases do not wait for a free connection, and keep no other call from one. */
+  background?: boolean;
   /** The documents that it may change, for the client's cache. */
   changes?: readonly Scope[];
   /** Anything it throws, other than a `BoroughError`, means that the response was damaged. */
@@ -69,6 +73,7 @@ interface Router {
   failures: number;
   /** Zero unless calls avoid it. */
   probeAt: number;
+  pool?: Pool | undefined;
 }
 
 function avoid(router: Router): void {
@@ -152,8 +157,9 @@ export class Transport {
     this.#token = token ?? (url === undefined ? environment("BOROUGH_TOKEN") : undefined);
     if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
     this.timeoutMs = checkTimeout(timeoutMs);
-    const fetch = options.fetch ?? ((url, init) => globalThis.fetch(url, init));
-    this.#exchange = shortcuts.get(fetch) ?? exchangeOf(fetch);
+    const { exchange, pool } = linkOf(options.fetch ?? undefined, this.#routers.map((router) => router.url));
+    this.#exchange = exchange;
+    for (const router of this.#routers) router.pool = pool?.();
     this.#follows = options.followLeader;
     if (!(cacheBytes >= 0 && cacheEntries >= 1)) {
       throw invalid("cacheBytes must not be negative, and cacheEntries must be at least 1");
@@ -176,12 +182,22 @@ export class Transport {
       call.token = token;
       call.check(last);
       const router = this.#pick(attempt - 1);
+      const { probeAt } = router;
+      const pool = request.background ? undefined : router.pool;
+      const turn = pool?.acquire(this.#budgetMs(call), call.signal) ?? true;
+      // The call may have ended in the meantime, or the router may have failed.
+      if (turn !== true && (!(await turn) || call.ended() || (router.probeAt && !probeAt && routers > 1))) {
+        if (await turn) pool?.release();
+        continue;
+      }
       try {
         const result = await this.#attempt(call, request, router, token);
         router.failures = router.probeAt = 0;
         return result;
       } catch (error) {
         last = error as BoroughError;
+      } finally {
+        pool?.release();
       }
       call.unknown ||= last.outcome === "unknown";
       const { code, status = 0, retryAfterMs } = last;
@@ -238,18 +254,22 @@ export class Transport {
   /** It counts as failed until it succeeds. A gateway may hide the path, so any status below 500 will do. */
   #probe(router: Router): void {
     avoid(router);
-    this.#exchange(router.url, "/readyz", { method: "GET", headers: {}, body: undefined, signal: undefined }, PROBE_MS).then(
+    const request = { method: "GET", headers: {}, body: undefined, signal: undefined, background: true };
+    this.#exchange(router.url, "/readyz", request, PROBE_MS).then(
       ({ status }) => status < 500 && (router.probeAt = 0),
       () => undefined,
     );
   }
 
+  /** The time for one attempt. With another router to turn to, one that hangs must not use up the deadline. */
+  #budgetMs({ leftMs }: Call): number {
+    return this.#routers.length > 1 ? Math.min(Math.max(leftMs / 2, ATTEMPT_MIN_MS), leftMs) : leftMs;
+  }
+
   /** Throws only `BoroughError`s, whose outcome is that of this attempt. */
   async #attempt<R>(call: Call, request: Request<R>, router: Router, token?: string): Promise<R> {
-    const { leftMs, signal, core } = call;
-    // With another router to turn to, one that hangs must not use up the deadline.
-    const shareMs = this.#routers.length > 1 ? Math.max(leftMs / 2, ATTEMPT_MIN_MS) : leftMs;
-    const budgetMs = Math.min(shareMs, leftMs);
+    const { signal, core } = call;
+    const budgetMs = this.#budgetMs(call);
     // The router gets a little less, so that its own, more telling error arrives in time.
     const routerMs = Math.min(budgetMs - Math.min(budgetMs / 20, 50), ROUTER_TIMEOUT_MAX_MS);
     // The spread comes last, or V8 would be slow to add the other fields.
@@ -257,7 +277,7 @@ export class Transport {
       "borough-timeout-ms": String(Math.max(Math.floor(routerMs), 1)),
       ...request.headers,
     };
-    const { method = "POST", path, body, key = call.key } = request;
+    const { method = "POST", path, body, background, key = call.key } = request;
     if (key) headers["idempotency-key"] = key;
     if (body) headers["content-type"] = "application/json";
     if (token !== undefined) headers.authorization = `Bearer ${token}`;
@@ -265,7 +285,7 @@ export class Transport {
 
     let response: Incoming;
     try {
-      response = await this.#exchange(router.url, path, { method, headers, body, signal }, Math.ceil(budgetMs) + 1);
+      response = await this.#exchange(router.url, path, { method, headers, body, signal, background }, Math.ceil(budgetMs) + 1);
     } catch (thrown) {
       throw noResponse(`${call.operation}: no response from ${router.url}`, thrown);
     }

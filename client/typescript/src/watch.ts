@@ -168,6 +168,7 @@ export async function watch<T>(core: Core, subject: string, options: WatchOption
     // With several routers, an attempt gets half of the deadline.
     send(readCall(core, `watch ${subject}`, { signal, timeoutMs: timeoutMs + 2 * waitMs }), {
       method: "GET",
+      background: waitMs > 0,
       path: `/v1/${subject}:watch${queryString({ ...fixed, pageToken, wait: duration(waitMs) })}`,
       decode({ body }): Batch<T> {
         const { nextPageToken } = body as WirePage;

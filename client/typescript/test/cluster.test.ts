@@ -25,7 +25,7 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   const { url, ca, token } = cluster;
   const [fetch, timeoutMs] = [nodeFetch({ ca }), 30_000];
   const users = (options: object) => new Borough({ url, timeoutMs, ...options }).collection("users");
-  assert.match((await fails(users({ token }).put("1", {}), "connection")).message, /nodeFetch\(\).*BOROUGH_CA/);
+  assert.match((await fails(users({ token }).put("1", {}), "connection")).message, /BOROUGH_CA.*nodeFetch\(\)/);
   await fails(users({ token, fetch: nodeFetch() }).put("1", {}), "connection");
   await fails(users({ token, fetch: nodeFetch({ ca, servername: "other.example" }) }).put("1", {}), "connection");
   await fails(users({ fetch }).put("1", {}), "unauthorized");
@@ -58,15 +58,15 @@ test("a secure cluster needs its CA and a token, which a provider can renew", as
   assert.ok(isGone(cluster.directory));
 });
 
-test("nodeFetch trusts BOROUGH_CA besides the usual roots, unless it is given its own", async (t) => {
+test("a client trusts BOROUGH_CA besides the usual roots, unless nodeFetch is given its own", async (t) => {
   const cluster = await startCluster({ secure: true, shards: 1 });
   t.after(() => cluster.stop());
   const [right, other] = [join(cluster.directory, "certs/ca.crt"), join(cluster.directory, "other.crt")];
   writeFileSync(other, rootCertificates[0] ?? assert.fail());
-  const outcome = async (variables: object, options: object = {}) => {
+  const outcome = async (variables: object, options?: object) => {
     const program = `
       const [{ Borough }, { nodeFetch }] = [require("borough-client"), require("borough-client/node")];
-      const read = async () => new Borough({ fetch: nodeFetch(${JSON.stringify(options)}), timeoutMs: 30_000 }).collection("users").get("1");
+      const read = async () => new Borough({ fetch: ${options && `nodeFetch(${JSON.stringify(options)})`}, timeoutMs: 30_000 }).collection("users").get("1");
       read().then(() => "connected", ({ code }) => code).then(console.log);`;
     const env = { BOROUGH_ROUTER: cluster.url, BOROUGH_TOKEN: cluster.token, ...variables };
     const { stdout } = await promisify(execFile)(process.execPath, ["-e", program], { env });

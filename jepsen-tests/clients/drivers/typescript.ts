@@ -68,7 +68,8 @@ function connect(settings: Settings): borough.Borough {
   if (!client) {
     const { routers: url, deadline_ms: timeoutMs, token, session } = settings;
     const { cache_bytes: cacheBytes, follow_leader: followLeader } = settings;
-    const fetch = process.argv.includes("--node-fetch") ? nodeFetch() : undefined;
+    const own = process.argv.includes("--own-fetch") ? globalThis.fetch : undefined;
+    const fetch = process.argv.includes("--node-fetch") ? nodeFetch() : own;
     client = new borough.Borough({ url, timeoutMs, token, fetch, cacheBytes, followLeader });
     if (session !== undefined) client = client.session(session);
     clients.set(name, client);
