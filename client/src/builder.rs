@@ -13,6 +13,7 @@ use borough_proto::limits;
 use borough_proto::rest::http_api::valid_bearer_token;
 use borough_proto::text::secret::Secret;
 use http::header::HeaderValue;
+use tokio::sync::Semaphore;
 
 use crate::client::{Client, Inner};
 use crate::transport::Transport;
@@ -21,6 +22,7 @@ use crate::transport::rest::{Endpoint, Endpoints, Pool, Rest};
 
 /// A call's time unless the builder or the call says otherwise.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(5);
+const CONNECTIONS_DEFAULT: usize = 256;
 const CACHE_ENTRIES_DEFAULT: usize = 10_000;
 
 /// Why a client cannot be built.
@@ -68,6 +70,7 @@ pub struct ClientBuilder {
     cache_bytes: usize,
     cache_entries: usize,
     follow_leader: bool,
+    max_connections: usize,
 }
 
 impl Default for ClientBuilder {
@@ -87,6 +90,7 @@ impl Default for ClientBuilder {
             cache_bytes: 0,
             cache_entries: CACHE_ENTRIES_DEFAULT,
             follow_leader: false,
+            max_connections: CONNECTIONS_DEFAULT,
         }
     }
 }
@@ -207,6 +211,13 @@ impl ClientBuilder {
         self
     }
 
+    /// Calls to routers beyond this number wait: 256 unless set, and at least 1. Watches, workers and the batches into
+    /// which the client combines concurrent reads do not count.
+    pub fn max_connections(mut self, connections: usize) -> Self {
+        self.max_connections = connections.clamp(1, Semaphore::MAX_PERMITS);
+        self
+    }
+
     /// Builds the client. It connects on first use, so the cluster need not be running yet.
     ///
     /// # Errors
@@ -229,7 +240,7 @@ impl ClientBuilder {
             let keys = self.keys.unwrap_or(false);
             return Ok(Client::new(Arc::new(Inner { data, admin: rest, deadline, keys, cache })));
         }
-        let data = Transport::Rest(rest.ok_or(BuildError::NowhereToGo)?);
+        let data = Transport::Rest(Arc::new(rest.ok_or(BuildError::NowhereToGo)?));
         Ok(Client::new(Arc::new(Inner {
             data,
             #[cfg(feature = "direct")]
@@ -264,7 +275,14 @@ impl ClientBuilder {
         };
         let http = Pool::new(tls);
         let retries = borough_net::budget::AttemptBudget::for_retries(std::time::Instant::now());
-        Ok(Rest { http, retries, endpoints: Endpoints::new(endpoints, self.follow_leader), authorization })
+        Ok(Rest {
+            http,
+            connections: Semaphore::new(self.max_connections),
+            reads: Default::default(),
+            retries,
+            endpoints: Endpoints::new(endpoints, self.follow_leader),
+            authorization,
+        })
     }
 }
 

@@ -85,7 +85,8 @@ pub struct Doc<T> {
     pub etag: Etag,
     /// When the document expires. `None` if it never does, and in batch results.
     pub expires: Option<SystemTime>,
-    /// Whether the read was served from a node's cache or the client's. `None` for writes and batches.
+    /// Whether the read was served from a node's cache or the client's. `None` for writes and batches, also
+    /// those into which the client combines concurrent reads.
     pub cache_hit: Option<bool>,
     /// The JSON object with the targets of its references.
     pub(crate) expanded: Option<Box<str>>,

@@ -64,7 +64,8 @@ async def check_scenarios(store: Store, drivers: list[driver.Driver], options: a
             print(f"FAILED {used.name}: {case.name}\n  {failure}", flush=True)
         return not failure
 
-    runs = [passes(case, used, None) for used in drivers for case in chosen()]
+    pairs = [(case, used) for used in drivers for case in chosen() if used.combines or "combines" not in case.scenario]
+    runs = [passes(case, used, None) for case, used in pairs]
     catching = [case for case in chosen() if "catches" in case.scenario]
     runs += [passes(case, drivers[turn % len(drivers)], case.scenario["catches"]) for turn, case in enumerate(catching)]
     results = await asyncio.gather(*runs)

@@ -12,6 +12,7 @@ from cluster import environment
 
 LINE_BYTES_MAX = 1 << 24
 CALL_SECONDS = 90
+NOT_COMBINING = ("own-fetch", "python", "python-httpx")
 
 
 class Failure(Exception):
@@ -21,6 +22,7 @@ class Failure(Exception):
 class Driver:
     def __init__(self, name: str, requests: asyncio.StreamWriter) -> None:
         self.name = name
+        self.combines = name not in NOT_COMBINING
         self.requests = requests
         self.numbers = itertools.count()
         self.waiting: dict[int, asyncio.Future[Any]] = {}

@@ -24,6 +24,7 @@ from store import Store
 WRITERS = 3
 DOCUMENTS = 4
 JOBS = 30
+READS_TOGETHER = 24
 PAUSE_SECONDS = 0.05
 EXTRA_SECONDS = 120
 FAULT_SHARE = 0.25
@@ -84,6 +85,7 @@ class Load:
     writes: list[Write] = field(default_factory=list)
     faults: list[str] = field(default_factory=list)
     reads: int = 0
+    combined: int = 0
 
     def __post_init__(self) -> None:
         self.name = f"{self.driver.name}-{self.defect or 'load'}"
@@ -97,20 +99,23 @@ class Load:
         await self.store.apply({"collections": {self.name: {}, self.jobs: {}}, "subscriptions": subscriptions})
 
     def choose(self, request: Message) -> Fault:
-        choices = (*FAULTS, "items-unavailable", "items-unknown") if ":batchWrite" in request.start else FAULTS
+        choices = (*FAULTS, "items-unavailable", "items-unknown") if ":batch" in request.start else FAULTS
         return Fault(self.random.choice(choices) if self.random.random() < FAULT_SHARE else "pass")
 
     def has_enough(self) -> bool:
         """Whether the run has seen what it is meant to test."""
         seen = {(write.kind, write.outcome) for write in self.writes}
         applies_all = all((kind, "applied") in seen for kind in KINDS)
-        return applies_all and any(outcome == "unknown" for _, outcome in seen) and len(self.proxy.log) > 150
+        has_combined = self.combined > 0 or not self.driver.combines or self.defect is not None
+        return applies_all and has_combined and any(outcome == "unknown" for _, outcome in seen) and len(self.proxy.log) > 150
 
     async def run(self, routers: list[str], is_over: Callable[[], bool]) -> None:
         async with self.proxy.listen(routers) as urls:
             client = {"name": self.name, "routers": urls, "deadline_ms": 30_000}
             writers = [self.write(client, number, is_over) for number in range(WRITERS)]
             others = [] if self.defect else [self.queue(is_over), self.watch(client), self.work(client)]
+            if self.driver.combines and not self.defect:
+                others.append(self.read_together(client, is_over))
             for error in await asyncio.gather(*writers, *others, return_exceptions=True):
                 if isinstance(error, BaseException):
                     self.faults.append(repr(error))
@@ -163,6 +168,25 @@ class Load:
             raise Failure(f"a session did not read its own write {write}: {result}")
         self.reads += "ok" in result
 
+    async def read_together(self, client: dict[str, Any], is_over: Callable[[], bool]) -> None:
+        """Concurrent reads are linearizable: each gets its own document, at the last version that was written."""
+        ids = [f"together-{index}" for index in range(READS_TOGETHER)]
+        reads = [{"op": "get", "collection": self.name, "id": key, "deadline_ms": 3000} for key in ids]
+        for version in itertools.count():
+            if is_over():
+                return
+            await self.store.put(self.name, [{"id": key, "version": version} for key in ids])
+            start = len(self.proxy.log)
+            results = (await self.driver.call(client, {"op": "together", "calls": reads}))["ok"]
+            lines = "".join(sent.request.start for sent in self.proxy.log[start:])
+            for key, result in zip(ids, results, strict=True):
+                if "error" in result and result["error"]["outcome"] == "not-applied":
+                    continue
+                if (result.get("ok") or {}).get("document") != {"id": key, "version": version}:
+                    raise Failure(f"a read of {key} at version {version} got {result}")
+                self.combined += f"/{key} " not in lines
+            await asyncio.sleep(PAUSE_SECONDS)
+
     async def queue(self, is_over: Callable[[], bool]) -> None:
         """The last job comes after the last fault, so the watch and the worker must survive them all."""
         for number in range(JOBS):
@@ -186,7 +210,8 @@ class Load:
     def summary(self) -> str:
         outcomes = ", ".join(f"{count} {name}" for name, count in Counter(w.outcome for w in self.writes).items())
         faults = sum(sent.fault != "pass" for sent in self.proxy.log)
-        return f"writes: {outcomes}; {self.reads} session reads; {faults} faults in {len(self.proxy.log)} requests"
+        reads = f"{self.reads} session reads, {self.combined} combined"
+        return f"writes: {outcomes}; {reads}; {faults} faults in {len(self.proxy.log)} requests"
 
 
 async def kill_in_turn(directory: Path, seed: int) -> None:

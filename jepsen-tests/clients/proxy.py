@@ -102,7 +102,7 @@ def instead_of_router(fault: Fault, request: Message) -> Message | None:
         return refusal(fault)
     if fault.do in ("bare-200", "bare-404"):
         return response(int(fault.do[-3:]), "application/json", '{"message":"from another server"}', {})
-    if fault.do == "items-unavailable":
+    if fault.do == "items-unavailable" or (fault.do == "locks" and b"locked" in request.body):
         body = json.loads(request.body)
         keys = body.get("ids") or body.get("keys") or [next(iter(write.values())) for write in body["writes"]]
         items = [failed_item("unavailable", key if isinstance(key, str) else key.get("record", key)["id"]) for key in keys]
@@ -114,7 +114,7 @@ def damaged(fault: Fault, reply: Message) -> tuple[bytes, bool]:
     """What the client gets in place of `reply`, and whether its connection stays open."""
     half = len(reply.body) // 2
     match fault.do:
-        case "pass" | "delay":
+        case "pass" | "delay" | "locks":
             pass
         case "close":
             return reply.head() + reply.body, False
@@ -222,7 +222,8 @@ class Proxy:
             case "trickle":
                 await trickle(await self.forward(router, request), writer)
             case _:
-                reply = await self.forward(router, request)
+                more_time = {"borough-timeout-ms": "60000"} if fault.do == "locks" else {}
+                reply = await self.forward(router, Message(request.start, request.headers | more_time, request.body))
                 exchange.session = reply.headers.get("borough-session")
                 exchange.status = int(reply.start.split()[1])
                 reply.headers |= fault.headers

@@ -148,7 +148,8 @@ class Run:
         entry = {"do": entry} if isinstance(entry, str) else dict(entry)
         first, then = (functools.partial(self.inspect_all, entry.pop(name, [])) for name in ("first", "then"))
         on, always = entry.pop("to", on), entry.pop("always", False)
-        return Rule(Fault(**entry, first=first, then=then), on, always)
+        optional = entry.pop("optional", False)
+        return Rule(Fault(**entry, first=first, then=then), on, always, used=always and optional)
 
     async def run(self, scenario: dict[str, Any]) -> None:
         if "schema" in scenario:
@@ -217,6 +218,9 @@ class Run:
                 case "store":
                     for collection, documents in argument.items():
                         await self.store.put(collection, documents)
+                case "store_text":
+                    for path, text in argument.items():
+                        await self.store.request("PUT", f"/v1/{path}", text.encode())
                 case "stored":
                     for collection, documents in argument.items():
                         require(collection, list(documents.values()), await self.store.get(collection, list(documents)))
@@ -242,7 +246,9 @@ def check_requests(
     headers: dict[str, str] | None = None,
     last_status: int | None = None,
     routers: list[str] | None = None,
+    to: str = "",
 ) -> None:
+    log = [sent for sent in log if re.search(to, sent.request.start + sent.request.body.decode(errors="replace"))]
     if last_status is not None:
         require("the router's last status", [last_status], [sent.status for sent in log[-1:]])
     if routers is not None:

@@ -11,7 +11,7 @@ def generated() -> dict[Path, str]:
     """Returns the text that each generated file should have."""
     files = {}
     for source in sorted((PACKAGE / "_async").glob("*.py")):
-        if source.name not in ("__init__.py", "connection.py", "runtime.py"):
+        if source.name not in ("__init__.py", "connection.py", "reads.py", "runtime.py"):
             text = source.read_text().replace("StopAsyncIteration", "StopIteration")
             for pattern, replacement in RULES:
                 text = re.sub(pattern, replacement, text)

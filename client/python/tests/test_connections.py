@@ -7,6 +7,7 @@ import ssl
 import stat
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -154,3 +155,29 @@ def test_a_fork_shares_no_socket_even_with_its_parents_loop(secure: Cluster, id:
         assert os.waitpid(child, 0)[1] == 0
         assert loop.run_until_complete(count(id)) == 4
         loop.run_until_complete(db.close())
+
+
+def test_a_combined_read_keeps_its_own_token_rights_and_cancellation(secure: Cluster, id: str) -> None:
+    own = secure.run("token", "create", f"c{id}", "--right", "read", "--partition", f"{id}-own").strip()
+    current: ContextVar[str] = ContextVar("token")
+
+    async def scenario() -> list[Any]:
+        async with secure.async_client(token=current.get, timeout=60) as db:
+            users = db.collection("users")
+
+            async def read(token: Any, key: str) -> Any:
+                current.set(token)
+                document = await users.get(key)
+                return document and list(document.data.items())
+
+            current.set(str(secure.token))
+            await users.put(id, {"n": 1})
+            kinds = [(secure.token, id), (secure.token, id), (own, id), (own, f"{id}-own")]
+            tasks = [asyncio.create_task(read(*kind)) for kind in kinds * 20]
+            await asyncio.sleep(0)
+            for task in tasks[::4]:
+                task.cancel()
+            return await asyncio.gather(*tasks, return_exceptions=True)
+
+    results = [type(result) if isinstance(result, BaseException) else result for result in asyncio.run(scenario())]
+    assert results == [asyncio.CancelledError, [("id", id), ("n", 1)], borough.Forbidden, None] * 20

@@ -100,7 +100,7 @@ def test_a_cancelled_call_counts_against_its_router_and_a_wait_for_a_connection_
             reading = asyncio.create_task(read())
             await asyncio.to_thread(until, lambda: silent.seen)
             with pytest.raises(borough.DeadlineExceeded):
-                await docs.get("a", timeout=0.5)
+                await docs.get_stored("a", timeout=0.5)
             assert not routers._probe_at
             reading.cancel()
             await asyncio.wait([reading])

@@ -208,6 +208,7 @@ impl Subscription {
         // `-` stands for the subscription's collection.
         let out = Outgoing::write(Method::POST, format!("/v1/-:{method}"))
             .repeatable()
+            .background()
             .json(encode(&operation, body)?);
         let routers = Admin::new(self.core.clone()).deadline(self.core.inner.deadline + extra_time);
         routers.typed(operation, out, Outcome::Applied).await

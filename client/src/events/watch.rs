@@ -166,7 +166,7 @@ impl<T> Watch<T> {
         let routers = Admin::new(self.core.clone()).deadline(self.core.inner.deadline + 2 * wait);
         Ok(Box::pin(async move {
             loop {
-                let request = Outgoing::read(Method::GET, target.clone());
+                let request = Outgoing::read(Method::GET, target.clone()).background();
                 match routers.typed(operation.clone(), request, Outcome::NotApplied).await {
                     Err(error) if started && error.is_retryable() => {
                         tracing::warn!("{error}; retrying")

@@ -169,7 +169,7 @@ pub(crate) struct ListQuery {
 /// One of the two ways to the cluster.
 #[derive(Debug)]
 pub(crate) enum Transport {
-    Rest(rest::Rest),
+    Rest(Arc<rest::Rest>),
     #[cfg(feature = "direct")]
     Direct(direct::Direct),
 }

@@ -284,7 +284,8 @@ async fn retries_of_an_overloaded_router_stay_within_the_budget() {
     let router = Scripted::start((0..2000).map(refusal)).await;
     let client = Client::builder().router(router.url()).deadline(Duration::from_secs(2)).build().unwrap();
     let (users, started) = (client.collection::<User>("users"), Instant::now());
-    let results = futures::future::join_all((0..100).map(|_| users.get("1").into_future())).await;
+    // Plain reads would also be combined into batches, which are no retries.
+    let results = futures::future::join_all((0..100).map(|_| users.get("1").stored().into_future())).await;
     assert!(results.iter().all(Result::is_err));
     // The calls, the reserve, a tenth of the calls, and ten per second.
     let allowed = 100 + 100 + 10 + 10 * (started.elapsed().as_secs() + 1);

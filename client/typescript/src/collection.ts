@@ -22,7 +22,7 @@ import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Wr
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { checkCollection, duration, expect, queryString, segment, ttlText, warn } from "./wire.js";
-import { keyOf, splitKey, withData, type KeyParts } from "./wire.js";
+import { isDots, keyOf, splitKey, withData, type KeyParts } from "./wire.js";
 
 /** `Omit` alone keeps only the fields that all members of a union have. */
 type WithoutId<T> = Omit<T, "id"> | (T extends unknown ? Omit<T, "id"> : never);
@@ -133,7 +133,11 @@ export class Collection<T, R = AnyReferences> {
     const search = queryString({ refreshAhead: duration(refreshAheadMs), view: stored ? "stored" : undefined });
     const parts = splitKey(key);
     const read = stored ? fromStored : undefined;
-    return this.#get(call, parts, search, readHeaders(options), (reply) => found<T>(call, parts, reply, read));
+    const headers = readHeaders(options);
+    const alone = () => this.#get(call, parts, search, headers, (reply) => found<T>(call, parts, reply, read));
+    // A batch would accept the dots that a lone read refuses.
+    if (!transport.reads || search || isDots(parts.id) || isDots(parts.sort ?? "")) return alone();
+    return transport.reads.get({ call, collection: this.name, key: parts, headers }, alone);
   }
 
   /** Reads any number of documents. The results are in the order of the keys. */

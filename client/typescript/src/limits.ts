@@ -39,6 +39,13 @@ export const ORDINARY_DEPTH_MAX = 64;
 /** A program does not arrive by chance at a stored number that reads with this many digits. */
 export const TELLING_DIGITS = 15;
 
+// Combined reads
+export const LANES = 8;
+export const LANE_MS = 50;
+export const COMBINED_KEYS_MAX = 32;
+/** A router fails the keys that it has not read by then, and returns the others. */
+export const COMBINED_ROUTER_MS = 250;
+
 // The cache
 export const CACHE_WRITES_MAX = 10_000;
 export const CACHE_ENTRY_BYTES = 512;

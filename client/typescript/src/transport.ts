@@ -14,6 +14,7 @@ import { ATTEMPT_MIN_MS, PROBE_MS, PROBE_PAUSE_MAX_MS, PROBE_PAUSE_MIN_MS } from
 import { ROUTER_TIMEOUT_MAX_MS, UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { linkOf } from "./node/link.js";
 import type { Pool } from "./node/pool.js";
+import type { Reads } from "./node/reads.js";
 import { checkOptions } from "./options.js";
 import { isTlsFailure, noResponse } from "./platform.js";
 import type { CallOptions, KeyedOptions, ReadOptions } from "./types.js";
@@ -61,6 +62,8 @@ export interface Request<R> {
   key?: string;
   /** Long polls and leases do not wait for a free connection, and keep no other call from one. */
   background?: boolean;
+  /** It gets one attempt, with this token. */
+  once?: { token: string | undefined };
   /** The documents that it may change, for the client's cache. */
   changes?: readonly Scope[];
   /** Anything it throws, other than a `BoroughError`, means that the response was damaged. */
@@ -135,6 +138,7 @@ function toRouter(text: string): Router {
 export class Transport {
   readonly timeoutMs: number;
   readonly cache: Cache | undefined;
+  readonly reads: Reads | undefined;
   /** Keys of writes that ended as unknown or partial. A repeat that is refused does not settle them. */
   readonly doubted = new Set<string>();
   readonly #routers: Router[];
@@ -157,14 +161,20 @@ export class Transport {
     this.#token = token ?? (url === undefined ? environment("BOROUGH_TOKEN") : undefined);
     if (typeof this.#token === "string") this.#token = checkHeader("token", this.#token.trim());
     this.timeoutMs = checkTimeout(timeoutMs);
-    const { exchange, pool } = linkOf(options.fetch ?? undefined, this.#routers.map((router) => router.url));
+    const { exchange, pool, reads } = linkOf(options.fetch ?? undefined, this.#routers.map((router) => router.url));
     this.#exchange = exchange;
+    this.reads = reads?.();
     for (const router of this.#routers) router.pool = pool?.();
     this.#follows = options.followLeader;
     if (!(cacheBytes >= 0 && cacheEntries >= 1)) {
       throw invalid("cacheBytes must not be negative, and cacheEntries must be at least 1");
     }
     if (cacheBytes > 0) this.cache = new Cache(cacheBytes, cacheEntries);
+  }
+
+  /** Whether a call might have to wait for a connection. */
+  get isCrowded(): boolean {
+    return this.#routers.some(({ pool }) => pool?.isFull);
   }
 
   /** The token that an attempt would have now. */
@@ -177,7 +187,7 @@ export class Transport {
     let wrongServers = 0, refresh = false, refreshed = false;
     let last: BoroughError | undefined;
     for (let attempt = 1; ; attempt++) {
-      let token = this.token(call, refresh);
+      let token = request.once ? request.once.token : this.token(call, refresh);
       if (typeof token === "object") token = await token;
       call.token = token;
       call.check(last);
@@ -206,6 +216,7 @@ export class Transport {
       if (!routerFailed) router.failures = router.probeAt = 0;
       else if (!router.probeAt) avoid(router);
       if (last.retryable && !call.signal?.aborted && router.url === this.#leader?.url) this.#unfollow();
+      if (request.once) throw last;
       if (call.signal?.aborted || (code === "connection" && call.leftMs < 1)) continue;
 
       refresh = status === 401 && typeof this.#token === "function" && !refreshed;

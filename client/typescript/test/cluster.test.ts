@@ -1,6 +1,7 @@
 /** The test fixture, TLS and tokens. */
 
 import assert from "node:assert/strict";
+import { AsyncLocalStorage } from "node:async_hooks";
 import { execFile, execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { existsSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
@@ -141,4 +142,25 @@ test("the executable is the option, BOROUGH_BIN, the package borough-server, or 
   process.env.BOROUGH_BIN = plant("variable", "from-variable");
   await assert.rejects(startCluster(), /from-variable/);
   await assert.rejects(startCluster({ binary: plant("option", "from-option") }), /from-option/);
+});
+
+test("a combined read keeps its own token, rights, signal and revived fields", async (t) => {
+  const cluster = await startCluster({ secure: true, shards: 1 });
+  t.after(() => cluster.stop());
+  await cluster.client.collection("users").put("ada", { at: new Date(0) });
+  const own = (await cluster.run("token", "create", "bob", "--right", "read", "--partition", "bob")).trim();
+  const current = new AsyncLocalStorage<string | undefined>();
+  const db = new Borough({ url: cluster.url, token: () => current.getStore(), fetch: nodeFetch({ ca: cluster.ca }), timeoutMs: 60_000 });
+  const [plain, reviving] = [db.collection("users"), db.collection<{ at: Date }>("users", { revive: { at: (text) => new Date(text) } })];
+  const stop = new AbortController();
+  const rounds = Array.from({ length: 20 }, () => [
+    current.run(cluster.token, () => fails(plain.get("ada", { signal: stop.signal }), "aborted")),
+    current.run(cluster.token, async () => assert.equal(JSON.stringify((await plain.get("ada"))?.data), '{"id":"ada","at":"1970-01-01T00:00:00.000Z"}')),
+    current.run(cluster.token, async () => assert.equal((await reviving.get("ada"))?.data.at.getTime(), 0)),
+    current.run(own, () => fails(plain.get("ada"), "forbidden")),
+    current.run(own, async () => assert.equal(await plain.get("bob"), null)),
+  ]);
+  // By now the reads have their tokens, and none has a response.
+  process.nextTick(() => stop.abort());
+  await Promise.all(rounds.flat());
 });

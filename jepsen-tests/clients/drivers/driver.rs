@@ -5,15 +5,16 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::Bound;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use borough_client::http_api::Aggregation;
 use borough_client::{
     Client, Collection, Doc, DocumentKey, Edit, Error, Expand, ItemKey, Result, Search, Session, Sorted,
     Target, Transact, Transaction,
 };
+use futures::future::join_all;
 use futures::stream::FuturesUnordered;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -64,8 +65,10 @@ struct Call {
     or_create: Option<Value>,
     ids: Vec<String>,
     writes: Vec<Call>,
-    /// What `hold` keeps for `replay`.
+    /// What `hold` keeps for `replay`, or `together` makes at once.
     calls: Vec<Call>,
+    /// What `together` starts first, and cancels at its end.
+    abandoned: Vec<Call>,
     /// Further documents that a transaction reads.
     reads: Vec<Call>,
     #[serde(rename = "where")]
@@ -121,6 +124,7 @@ impl Handle {
     fn new(settings: &Settings) -> Result<Self, Box<dyn std::error::Error>> {
         let mut builder = Client::builder()
             .routers(&settings.routers)
+            .max_connections(100)
             .cache_bytes(settings.cache_bytes)
             .follow_leader(settings.follow_leader)
             .deadline(Duration::from_millis(settings.deadline_ms));
@@ -170,6 +174,14 @@ async fn answer(handle: &Handle, call: Call, held: &RefCell<HashMap<String, Held
         let earlier = held.borrow_mut().insert(id, Held { calls: call.calls, results: Vec::new() });
         return Ok(earlier.unwrap_or_default().results.into());
     }
+    if call.op == "together" {
+        let abandoned = results(handle, &call.abandoned).then(|_| std::future::pending());
+        return Ok(tokio::select! {
+            biased;
+            never = abandoned => never,
+            results = results(handle, &call.calls) => results,
+        });
+    }
     if call.op != "replay" {
         return Box::pin(run(handle, &call)).await;
     }
@@ -179,6 +191,10 @@ async fn answer(handle: &Handle, call: Call, held: &RefCell<HashMap<String, Held
     }
     held.borrow_mut().insert(id, series);
     Ok(Value::Null)
+}
+
+async fn results(handle: &Handle, calls: &[Call]) -> Value {
+    join_all(calls.iter().map(|call| Box::pin(run(handle, call)).map(reply))).await.into()
 }
 
 async fn run(handle: &Handle, call: &Call) -> Result<Value> {
@@ -282,7 +298,9 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
 }
 
 fn found(document: Doc<Value>) -> Value {
-    json!({ "etag": document.etag.as_str(), "document": document.value })
+    let expires =
+        document.expires.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(|since| since.as_secs());
+    json!({ "etag": document.etag.as_str(), "document": document.value, "expires": expires })
 }
 
 fn edit(call: &Call) -> Edit {

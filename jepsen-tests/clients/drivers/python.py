@@ -54,7 +54,8 @@ def connect(text: str) -> Client:
 
 
 def found(document: borough.Document[Any] | borough.Written[Any] | None) -> Any:
-    return document and {"etag": document.etag, "document": document.data}
+    expires = document and document.expires and int(document.expires.timestamp())
+    return document and {"etag": document.etag, "document": document.data, "expires": expires}
 
 
 def arguments(write: Call) -> dict[str, Any]:
@@ -110,6 +111,11 @@ async def run(client: Client, call: Call) -> Any:
         case "replay":
             held[key] = [await run(client, one) for one in held[key]]
             return None
+        case "together" if IS_ASYNC:
+            abandoned = asyncio.gather(*(result_of(client, one) for one in call.get("abandoned", [])))
+            answers = await asyncio.gather(*(result_of(client, one) for one in call["calls"]))
+            abandoned.cancel()
+            return answers
         case "get":
             return found(await done(documents.get(key, max_stale=call.get("max_stale_seconds"), timeout=timeout)))
         case "put":
@@ -236,12 +242,16 @@ def failure(error: Exception) -> Any:
     return {"error": members | {"id": error.stopped_at, "key": error.idempotency_key, "message": str(error)}}
 
 
+async def result_of(client: Client, call: Call) -> Any:
+    try:
+        return {"ok": await run(client, call)}
+    except Exception as error:  # noqa: BLE001 - the scenario reports it
+        return failure(error)
+
+
 async def answer(line: str) -> None:
     request = json.loads(line)
-    try:
-        result = {"ok": await run(connect(json.dumps(request["client"])), request["call"])}
-    except Exception as error:  # noqa: BLE001 - the scenario reports it
-        result = failure(error)
+    result = await result_of(connect(json.dumps(request["client"])), request["call"])
     with output:
         print(json.dumps({"number": request["number"], "result": result}), flush=True)
 

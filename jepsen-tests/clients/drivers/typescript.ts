@@ -36,6 +36,7 @@ interface Call {
   ids: string[];
   writes: Call[];
   calls: Call[];
+  abandoned?: Call[];
   reads?: Call[];
   where?: [field: string, operator: string, value: Scalar][];
   order_by?: string;
@@ -78,7 +79,7 @@ function connect(settings: Settings): borough.Borough {
 }
 
 function found(document: borough.Doc<Data> | null) {
-  return document && { etag: document.etag, document: document.data };
+  return document && { etag: document.etag, document: document.data, expires: document.expires ? Math.floor(+document.expires / 1000) : null };
 }
 
 function changes({ merge, field, amount, at_least, append, or_create }: Call): Changes<Data> {
@@ -130,7 +131,7 @@ function order({ order_by: field, descending }: Call) {
   return field === undefined ? {} : ({ [field]: descending ? "desc" : "asc" } as const);
 }
 
-async function run(client: borough.Borough, call: Call): Promise<unknown> {
+async function run(client: borough.Borough, call: Call, signal?: AbortSignal): Promise<unknown> {
   const { id = "", field = "", deadline_ms: timeoutMs, page_size: pageSize } = call;
   const key = keyOf(call);
   const maxStaleMs = call.max_stale_seconds && call.max_stale_seconds * 1000;
@@ -149,8 +150,13 @@ async function run(client: borough.Borough, call: Call): Promise<unknown> {
       held.set(id, results);
       return null;
     }
+    case "together": {
+      const stop = new AbortController();
+      for (const one of call.abandoned ?? []) void resultOf(client, one, stop.signal);
+      return Promise.all(call.calls.map((one) => resultOf(client, one))).finally(() => stop.abort());
+    }
     case "get":
-      return found(await documents.get(key, { timeoutMs, maxStaleMs }));
+      return found(await documents.get(key, { timeoutMs, maxStaleMs, signal }));
     case "put":
       return documents.put(key, call.document, { ...options, ttlMs: call.ttl_ms });
     case "create":
@@ -262,9 +268,11 @@ function failure(error: unknown) {
   return { error: { outcome, type: error.problem ? error.code : null, field, op, rule, count, id, key, message } };
 }
 
+function resultOf(client: borough.Borough, call: Call, signal?: AbortSignal): Promise<unknown> {
+  return run(client, call, signal).then((ok) => ({ ok }), failure);
+}
+
 for await (const line of createInterface({ input: process.stdin })) {
   const { number, client, call } = borough.parseJson(line) as { number: number; client: Settings; call: Call };
-  void run(connect(client), call)
-    .then((ok) => ({ ok }), failure)
-    .then((result) => process.stdout.write(`${borough.stringifyJson({ number, result })}\n`));
+  void resultOf(connect(client), call).then((result) => process.stdout.write(`${borough.stringifyJson({ number, result })}\n`));
 }

@@ -73,6 +73,8 @@ class Request(Generic[R]):
     """How long the router may hold the request."""
     background: bool = False
     """Long polls and leases do not wait for a free connection, and keep no other call from one."""
+    once: bool = False
+    """It gets one attempt."""
     changes: Sequence[Scope] = ()
     """The documents that it may change, for the client's cache."""
 
@@ -193,7 +195,7 @@ class Call(Generic[R]):
         self.router, self.attempt_deadline = routers.pick(self._failed), now + left
         # The router gets a little less, so that its own, more telling error arrives in time.
         told = min(left - min(left / 20, 0.05), _ROUTER_SECONDS_MAX)
-        headers = {**self._settings.headers, **request.headers, "borough-timeout-ms": str(max(int(told * 1000), 1))}
+        headers = {**self._settings.headers, "borough-timeout-ms": str(max(int(told * 1000), 1)), **request.headers}
         if request.body is not None:
             headers["content-type"] = "application/json"
         if token is not None:
@@ -272,7 +274,7 @@ class Call(Generic[R]):
             self._settings.routers.note_failure(self.router)
         routers = len(self._settings.routers.urls)
         # The same bug would give the same response.
-        again = error.retryable and not (self.request.write and error.type == "internal")
+        again = error.retryable and not self.request.once and not (self.request.write and error.type == "internal")
         if error.status == 401 and renews_token and not self._token_renewed:
             again = self._token_renewed = True
         elsewhere = error.type is None and len(self._failed) < routers

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 from urllib.parse import unquote
 
 from . import _wire as wire
@@ -11,12 +11,14 @@ from ._aggregates import Group
 from ._cache import Found, Miss, Name, Scope
 from ._call import Reply, Request
 from ._codec import Codec, warn_of_mistakes
-from ._errors import InvalidRequest, TooLarge
+from ._errors import DocumentNotFound, InvalidRequest, TooLarge, from_problem
 from ._json import Json, encoded, expect, join
 from ._ops import Op, Ref
 from ._results import Deletion, Document, Written, read_document
 
 T = TypeVar("T")
+Combined = Document[Json] | Literal[False] | None
+"""What a batch has found for one read. `False` leaves that to a request of its own."""
 
 _ROUTES = {
     "put": ("PUT", ""),
@@ -48,6 +50,31 @@ def get(collection: str, key: wire.Key, query: str, headers: Mapping[str, str]) 
         return Document(id, sort, data, wire.read_etag(headers["etag"]), expires, "borough-refresh" in headers)
 
     return Request(operation, "GET", path + query, read, headers=headers)
+
+
+def combined_get(names: Sequence[Name], freshness: Mapping[str, str]) -> Request[list[Combined]]:
+    """Has what `get` would return for each of these documents, which are in one collection."""
+    collection = names[0][0]
+    operation = f"get {collection}"
+
+    def found(reply: Reply, name: Name, item: Json) -> Combined:
+        if "record" not in item:
+            return None if isinstance(from_problem(operation, item["problem"]), DocumentNotFound) else False
+        (_, id, sort), record = name, item["record"]
+        data = expect(dict, reply.parse(record["text"]) if "text" in record else record["document"])
+        # As a router shows a document.
+        added = {field: value for field, value in (("id", id), ("sort", sort)) if value and field not in data}
+        return Document(id, sort, added | data, wire.read_etag(item["etag"]), wire.read_time(record.get("expires")))
+
+    def read(reply: Reply) -> list[Combined]:
+        return [found(reply, name, item) for name, item in zip(names, reply.json()["items"], strict=True)]
+
+    body = join(encoded(ids=[id if sort is None else {"id": id, "sort": sort} for _, id, sort in names]))
+    # A router fails the keys that it has not read by then, and returns the others.
+    headers = {**freshness, "borough-timeout-ms": "250"}
+    # Only a record has the expiry time.
+    target = f"/v1/{collection}:batchGet?full=true"
+    return Request(operation, "POST", target, read, body, headers, background=True, once=True)
 
 
 def get_for_cache(name: Name, miss: Miss) -> Request[Found]:

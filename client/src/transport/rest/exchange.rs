@@ -9,16 +9,17 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use borough_net::budget::AttemptBudget;
-use borough_proto::limits;
 use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::headers;
 use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
 use http::{Method, Request};
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
 
 use super::connection::{Answer, Mismatch, Pool};
 use super::endpoints::{Endpoint, Endpoints};
+use super::reads::Reads;
 use super::{Outgoing, reply};
 use crate::error::{Error, Result, is_from_borough};
 use crate::transport::Call;
@@ -38,6 +39,9 @@ const GARBLED_MAX: usize = 5;
 #[derive(Debug)]
 pub(crate) struct Rest {
     pub http: Pool,
+    /// Bounds the requests, and so their connections.
+    pub connections: Semaphore,
+    pub reads: Reads,
     pub endpoints: Endpoints,
     /// Limits retries after a refusal for load. Other retries are free, so failover is unaffected.
     pub retries: AttemptBudget,
@@ -101,7 +105,7 @@ fn next(error: &Error, write: bool, repeatable: bool) -> Next {
 impl Rest {
     /// Sends `out` until it is answered, refused for good, or the deadline leaves no time for another attempt.
     pub async fn exchange(&self, call: &Call, out: &Outgoing) -> Result<Answer> {
-        let until = Instant::now() + call.deadline;
+        let until = Instant::now() + call.deadline.saturating_sub(out.waited);
         let repeatable = out.resend || call.idempotency_key.is_some();
         let mut pauses = ExponentialBuilder::default()
             .with_min_delay(PAUSE_MIN)
@@ -117,11 +121,13 @@ impl Rest {
         let mut last = None;
         self.retries.deposit();
         loop {
+            let connection = if out.background { None } else { self.connection(until).await };
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(exceeded(call, attempts, unknown, last));
             }
             let result = self.attempt(call, out, left, attempts as usize).await;
+            drop(connection);
             attempts += 1;
             untried = untried.saturating_sub(1);
             if last.as_ref().is_some_and(is_overload) && !result.as_ref().is_err_and(is_overload) {
@@ -176,6 +182,15 @@ impl Rest {
         }
     }
 
+    /// `None` only once `deadline` has passed.
+    async fn connection(&self, deadline: Instant) -> Option<SemaphorePermit<'_>> {
+        // `acquire` may yield although one is free, which could then go to a later call.
+        match self.connections.try_acquire() {
+            Ok(free) => Some(free),
+            Err(_) => timeout_at(deadline, self.connections.acquire()).await.ok()?.ok(),
+        }
+    }
+
     /// Pays for a retry. Waiting adds no load, so an empty budget fails a call only at its deadline.
     async fn wait_for_budget(&self, deadline: Instant) -> bool {
         while !self.retries.withdraw(std::time::Instant::now()) {
@@ -202,7 +217,13 @@ impl Rest {
     }
 
     /// Sends it once, to the router whose turn it is after `earlier` attempts.
-    async fn attempt(&self, call: &Call, out: &Outgoing, left: Duration, earlier: usize) -> Result<Answer> {
+    pub(super) async fn attempt(
+        &self,
+        call: &Call,
+        out: &Outgoing,
+        left: Duration,
+        earlier: usize,
+    ) -> Result<Answer> {
         for endpoint in self.endpoints.claim_probes() {
             self.probe(endpoint);
         }
@@ -257,8 +278,7 @@ impl Rest {
         let mut request = Request::builder().method(&out.method).uri(String::from(url)).header(ACCEPT, "*/*");
         // The router gets a little less, so that its own, more telling answer is here in time.
         let told = budget - (budget / 20).min(Duration::from_millis(50));
-        request =
-            request.header(headers::TIMEOUT, told.min(limits::DEADLINE_MAX).as_millis().max(1).to_string());
+        request = request.header(headers::TIMEOUT, told.min(out.router_time).as_millis().max(1).to_string());
         for (name, value) in &out.headers {
             request = request.header(name, value);
         }

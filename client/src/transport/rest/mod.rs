@@ -5,10 +5,15 @@ mod connection;
 mod endpoints;
 mod exchange;
 mod health;
+mod lanes;
+mod reads;
 mod records;
 mod reply;
 
+use std::time::Duration;
+
 use borough_proto::data::document::{KeyField, inspect_unbounded};
+use borough_proto::limits::DEADLINE_MAX;
 use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::{
     AggregateReply, AggregateRequest, BatchGetRequest, BatchKey, Count, DeleteAllRequest,
@@ -74,18 +79,17 @@ fn ttl_query(ttl: Option<&str>) -> String {
 }
 
 impl Rest {
-    pub async fn get(&self, call: &Call, key: &Key) -> Result<Option<RawDoc>> {
-        Ok(self.revalidate(call, key, None).await?.map(|found| found.document))
-    }
-
     /// A `get` whose response has no body if `old` is still the document.
     pub async fn revalidate(&self, call: &Call, key: &Key, old: Option<&RawDoc>) -> Result<Option<Found>> {
-        let view = if call.stored { "?view=stored" } else { "" };
-        let mut out = read(call, Method::GET, format!("{}{view}", target(&call.operation, key)?));
+        let mut out = document(call, key)?;
         if let Some(old) = old {
             out = out.header(IF_NONE_MATCH, header(call, "If-None-Match", old.etag.as_str())?);
         }
-        let answer = match self.exchange(call, &out).await {
+        self.find(call, &out, old).await
+    }
+
+    async fn find(&self, call: &Call, out: &Outgoing, old: Option<&RawDoc>) -> Result<Option<Found>> {
+        let answer = match self.exchange(call, out).await {
             Ok(answer) => answer,
             Err(Error::NotFound(_)) => return Ok(None),
             Err(error) => return Err(error),
@@ -322,6 +326,12 @@ impl Rest {
     }
 }
 
+/// The `GET` of a document.
+fn document(call: &Call, key: &Key) -> Result<Outgoing> {
+    let view = if call.stored { "?view=stored" } else { "" };
+    Ok(read(call, Method::GET, format!("{}{view}", target(&call.operation, key)?)))
+}
+
 /// A read as fresh as the call asks for.
 fn read(call: &Call, method: Method, target: String) -> Outgoing {
     let out = Outgoing::read(method, target);
@@ -391,22 +401,44 @@ pub(crate) struct Outgoing {
     pub write: bool,
     /// Sending it twice comes to the same as sending it once, even without a key.
     pub resend: bool,
+    /// It does not wait for a free connection, and keeps no other request from one.
+    background: bool,
+    /// The part of the call's deadline that has passed already.
+    waited: Duration,
+    /// The most that a router may take.
+    router_time: Duration,
 }
 
 impl Outgoing {
     /// Changes nothing: may be sent any number of times.
     pub fn read(method: Method, target: String) -> Self {
-        Self { method, target, headers: Vec::new(), body: None, write: false, resend: true }
+        Self {
+            method,
+            target,
+            headers: Vec::new(),
+            body: None,
+            write: false,
+            resend: true,
+            background: false,
+            waited: Duration::ZERO,
+            router_time: DEADLINE_MAX,
+        }
     }
 
     /// A write that the idempotency key protects: resent only when the call has one.
     pub fn write(method: Method, target: String) -> Self {
-        Self { method, target, headers: Vec::new(), body: None, write: true, resend: false }
+        Self { write: true, resend: false, ..Self::read(method, target) }
     }
 
     /// A write that comes to the same however often it is sent.
     pub fn repeatable(mut self) -> Self {
         self.resend = true;
+        self
+    }
+
+    /// A long poll, or a request about leases.
+    pub fn background(mut self) -> Self {
+        self.background = true;
         self
     }
 

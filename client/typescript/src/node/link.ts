@@ -1,22 +1,24 @@
-/** Chooses how a client reaches its routers. Only on this package's own connections does it limit requests. */
+/** Chooses how a client reaches its routers. Only on this package's own connections does it limit requests and combine reads. */
 
 import { exchangeOf, globalFetch, type Exchange, type Fetch } from "../exchange.js";
 import { CONNECTIONS_MAX } from "../limits.js";
 import { agentExchange, isNode } from "./agent.js";
 import { Pool } from "./pool.js";
+import { Reads } from "./reads.js";
 import { undiciExchange } from "./undici.js";
 
 export interface Link {
   exchange: Exchange;
   /** Makes the pool of one router. */
   pool?: () => Pool;
+  reads?: () => Reads;
 }
 
 /** What each `nodeFetch` does, without the signal and the URL that each call of it would need. */
 export const shortcuts = new WeakMap<Fetch, Link>();
 
 export function pooled(exchange: Exchange, size = CONNECTIONS_MAX): Link {
-  return { exchange, pool: () => new Pool(size) };
+  return { exchange, pool: () => new Pool(size), reads: () => new Reads() };
 }
 
 /** Clients share it, as they share undici's connections. */

@@ -1,4 +1,4 @@
-/** Bounds the requests to one router, and so its connections. Calls get their turns in order. */
+/** Bounds concurrent requests, and so their connections. They get their turns in order. */
 
 import { alarm } from "../call.js";
 
@@ -10,12 +10,20 @@ export class Pool {
     this.#free = size;
   }
 
+  get isFull(): boolean {
+    return this.#free === 0;
+  }
+
+  /** Takes a turn if one is free, which then needs a `release`. */
+  tryAcquire(): boolean {
+    if (this.isFull) return false;
+    this.#free--;
+    return true;
+  }
+
   /** Takes a turn, which needs a `release`. False if `ms` pass first, or `signal` aborts. */
   acquire(ms: number, signal: AbortSignal | undefined): true | Promise<boolean> {
-    if (this.#free > 0) {
-      this.#free--;
-      return true;
-    }
+    if (this.tryAcquire()) return true;
     return new Promise((resolve) => {
       const leave = (hasTurn: boolean) => {
         this.#waiting.delete(wake);

@@ -21,6 +21,7 @@ from .._results import Deletion, Document, Item, Size, Written, typed
 from .._wire import OMITTED, Duration, Expand, Key, Ttl
 from .pages import AsyncListing, AsyncPages, AsyncQuery, Paging
 from .partition import AsyncPartition
+from .reads import get_by_key
 from .runtime import Deferred, resolve, sleep
 from .sender import Sender
 from .watch import AsyncWatch, Images
@@ -91,11 +92,13 @@ class AsyncCollection(Generic[T]):
             cached = await sender.get_cached(cache, (self.name, *wire.split(key)), wire.seconds(max_stale), timeout)
             return None if cached is None else typed(cached, self._codec)
         query = "" if refresh_ahead is None else wire.query_string(refreshAhead=wire.duration_text(refresh_ahead))
+        request = requests.get(self.name, key, query, wire.freshness(max_stale))
+        name, deadline = (self.name, *wire.split(key)), sender.settings.deadline(timeout)
         try:
-            document = await sender.send(requests.get(self.name, key, query, wire.freshness(max_stale)), timeout)
+            document = await (sender.send(request, timeout) if query else get_by_key(sender, request, name, deadline))
         except errors.DocumentNotFound:
             return None
-        return typed(document, self._codec)
+        return None if document is None else typed(document, self._codec)
 
     async def get_stored(self, key: Key, *, timeout: Duration | None = None) -> Document[Json] | None:
         """Reads the latest version as it is stored, to write it under another key.

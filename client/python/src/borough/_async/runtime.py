@@ -8,7 +8,7 @@ import os
 import ssl
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, TypeAlias, TypeVar
 
 import anyio
@@ -23,6 +23,8 @@ Deferred: TypeAlias = Awaitable[T] | T
 Event = asyncio.Event
 Interrupted = asyncio.CancelledError
 sleep = asyncio.sleep
+_LANES = 8
+_BATCHES_MAX = 64
 
 
 async def resolve(value: Deferred[T], deadline: float | None = None) -> T:
@@ -78,11 +80,16 @@ class Tasks:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
 
-class _Pool:
+class Pool:
     def __init__(self, most: int) -> None:
         self.idle: defaultdict[str, list[Connection]] = defaultdict(list)
         self.slots = asyncio.Semaphore(most)
         self.probes: dict[str, asyncio.Future[None]] = {}
+        # The rest is for combined reads. Batches of one key have their own lanes, so that they delay no others.
+        self.lanes, self.side_lanes = asyncio.Semaphore(_LANES), asyncio.Semaphore(_LANES)
+        self.batch_slots = asyncio.Semaphore(_BATCHES_MAX)
+        self.batches: set[asyncio.Future[None]] = set()
+        self.open_batches: dict[Hashable, list[Any]] = {}
 
     async def acquire(self, deadline: float) -> bool:
         if not self.slots.locked():
@@ -97,26 +104,26 @@ class Connections:
         self._kind = SocketConnection if HAS_PARSER and transport != "httpx" else HttpxConnection
         self._tls, self._most = tls, most
         # A connection works only in the event loop that opened it.
-        self._pools: dict[asyncio.AbstractEventLoop, _Pool] = {}
+        self._pools: dict[asyncio.AbstractEventLoop, Pool] = {}
         self._pid = os.getpid()
 
-    def _own_pools(self) -> dict[asyncio.AbstractEventLoop, _Pool]:
+    def _own_pools(self) -> dict[asyncio.AbstractEventLoop, Pool]:
         if self._pid != os.getpid():
             disown_inherited()
             self._pid, self._pools = os.getpid(), {}
         return self._pools
 
-    def _pool(self) -> _Pool:
+    def pool(self) -> Pool:
         loop = asyncio.get_running_loop()
         if (pool := self._own_pools().get(loop)) is None:
             for other in list(self._pools):
                 if other.is_closed():
                     self._pools.pop(other, None)
-            pool = self._pools[loop] = _Pool(self._most)
+            pool = self._pools[loop] = Pool(self._most)
         return pool
 
     async def send(self, router: str, request: Outgoing, deadline: float, background: bool) -> Incoming:
-        pool, connection = self._pool(), None
+        pool, connection = self.pool(), None
         if not background and not await pool.acquire(deadline):
             raise NoConnectionFree
         try:
@@ -134,15 +141,16 @@ class Connections:
                 await connection.close()
 
     def start_probe(self, router: str, probe: Callable[[str], Awaitable[None]]) -> None:
-        probes = self._pool().probes
+        probes = self.pool().probes
         if router not in probes or probes[router].done():
             probes[router] = asyncio.ensure_future(probe(router))
 
     async def close(self) -> None:
         if pool := self._own_pools().pop(asyncio.get_running_loop(), None):
-            for probe in pool.probes.values():
-                probe.cancel()
-            await asyncio.gather(*pool.probes.values(), return_exceptions=True)
+            tasks = [*pool.probes.values(), *pool.batches]
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
             for idle in list(pool.idle.values()):
                 while idle:
                     await idle.pop().close()

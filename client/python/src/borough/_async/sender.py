@@ -54,7 +54,7 @@ class Sender:
                 for router in self.settings.routers.claim_probes():
                     self.connections.start_probe(router, self._probe)
                 try:
-                    request = call.begin(await self._token(call.request.operation, call.deadline))
+                    request = call.begin(await self.current_token(call.request.operation, call.deadline))
                     try:
                         response = await self.connections.send(
                             call.router, request, call.attempt_deadline, call.request.background
@@ -79,7 +79,7 @@ class Sender:
             status, _, _ = await self.connections.send(router, request, time.monotonic() + PROBE_SECONDS, True)
             self.settings.routers.probed(router, status)
 
-    async def _token(self, operation: str, deadline: float) -> str | None:
+    async def current_token(self, operation: str, deadline: float) -> str | None:
         if not callable(self.token):
             return self.token
         try:
@@ -93,7 +93,7 @@ class Sender:
     ) -> Document[Json] | None:
         deadline = self.settings.deadline(timeout)
         try:
-            token = await self._token("get", deadline)
+            token = await self.current_token("get", deadline)
         except errors.Unauthorized:
             # No entry has this token. The attempts below ask the provider again.
             token = ""

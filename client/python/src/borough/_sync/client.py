@@ -60,7 +60,7 @@ class Client:
             token: A bearer token, or a function that returns the current one. It is called for every attempt.
             ca: A PEM file with the CAs to trust, or an `ssl.SSLContext`.
             timeout: The deadline of a call that sets none. It covers all attempts.
-            max_connections: Calls beyond this number wait. Watches and workers do not count.
+            max_connections: Calls beyond this number wait. Watches, workers and asyncio's combined reads do not count.
             headers: More headers for every request.
             decimals: In dictionaries, read numbers with a fraction or an exponent as `Decimal` instead of `float`.
             decimals_as_numbers: `False` stores a model's `Decimal` as a string. `True` also sets `decimals`.

@@ -55,7 +55,7 @@ class Sender:
                 for router in self.settings.routers.claim_probes():
                     self.connections.start_probe(router, self._probe)
                 try:
-                    request = call.begin(self._token(call.request.operation, call.deadline))
+                    request = call.begin(self.current_token(call.request.operation, call.deadline))
                     try:
                         response = self.connections.send(
                             call.router, request, call.attempt_deadline, call.request.background
@@ -80,7 +80,7 @@ class Sender:
             status, _, _ = self.connections.send(router, request, time.monotonic() + PROBE_SECONDS, True)
             self.settings.routers.probed(router, status)
 
-    def _token(self, operation: str, deadline: float) -> str | None:
+    def current_token(self, operation: str, deadline: float) -> str | None:
         if not callable(self.token):
             return self.token
         try:
@@ -94,7 +94,7 @@ class Sender:
     ) -> Document[Json] | None:
         deadline = self.settings.deadline(timeout)
         try:
-            token = self._token("get", deadline)
+            token = self.current_token("get", deadline)
         except errors.Unauthorized:
             # No entry has this token. The attempts below ask the provider again.
             token = ""
