@@ -36,8 +36,9 @@ from features.cases import READS, Case, aggregate, cases
 from features.data import Json
 from features.mongodb import Mongodb
 from features.postgresql import Postgresql
-from features.system import ROOT, Client, System
+from features.system import Client, System
 from processes import INTERRUPTS, Failed, Servers
+from program import ROOT
 from rounds import number
 
 GROWTH, GROWTH_MAX, SLOWDOWN_MAX = 10, 12, 3

@@ -4,7 +4,6 @@ import functools
 import json
 import re
 import secrets
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from http.client import HTTPConnection
@@ -14,10 +13,10 @@ from urllib.parse import urlencode
 
 import cluster
 from features.data import NUMBERS, Index, Json
-from features.system import ROOT, Commands, Driver, Local, System, Table, lines
+from features.system import Commands, Driver, Local, System, Table, lines
 from processes import Failed, Servers
+from program import BOROUGH_DRIVERS
 
-DRIVERS = ROOT / "jepsen-tests/clients/drivers"
 TIMEOUT_MS = 60_000
 JOB_SECONDS_MAX = 1800
 # The caches of a machine with this much memory. The memory budget and the buffers follow them.
@@ -306,14 +305,7 @@ class Borough(System):
         )
         [self.process] = servers.started
         self.environment = cluster.environment(BOROUGH_ROUTER=url)
-        source = f"PYTHONPATH={ROOT / 'client/python/src'}"
-        python = ["env", source, sys.executable, "-B", DRIVERS / "python.py"]
-        drivers: dict[str, Sequence[object]] = {
-            "typescript": ["node", DRIVERS / "typescript.ts"],
-            "python": python,
-            "asyncio": [*python, "--asyncio"],
-            "rust": [rust_driver],
-        }
+        drivers = {**BOROUGH_DRIVERS, "rust": [rust_driver]}
         client = {"name": name, "routers": [url], "deadline_ms": TIMEOUT_MS}
         self.clients = {interface: Library(servers, driver, client) for interface, driver in drivers.items()}
         self.clients |= {"rest": Rest(self.address), "cli": CommandLine(self)}

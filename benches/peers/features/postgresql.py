@@ -11,8 +11,9 @@ from psycopg.types.json import Jsonb
 
 import postgres
 from features.data import ITEMS, NUMBERS, TEXT_FIELDS, Index, Json
-from features.system import ROOT, Commands, Driver, Local, System, Table, lines
+from features.system import Commands, Driver, Local, System, Table, lines
 from processes import Servers
+from program import POSTGRES_DRIVERS
 
 # Parallel workers and compilation save time at the cost of CPU. The calls that leave many dead rows vacuum them.
 SETTINGS = (
@@ -249,7 +250,7 @@ class Postgresql(System):
         url = f"postgresql://postgres@127.0.0.1:{server.port}/postgres"
         self.psql = Psql(url, files)
         self.clients = dict.fromkeys(self.INTERFACES, Psycopg(servers, url))
-        pg = Pg(servers, ["node", ROOT / "benches/peers/drivers/pg.ts", url], {})
+        pg = Pg(servers, [*POSTGRES_DRIVERS["typescript"], url], {})
         self.clients |= {"typescript": pg, "cli": self.psql}
 
     def fill(self, table: Table) -> None:

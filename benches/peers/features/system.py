@@ -2,23 +2,20 @@
 
 import gc
 import itertools
-import json
 import subprocess
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from resource import RUSAGE_CHILDREN, getrusage
 from typing import Any, ClassVar
 
-from cluster import environment
 from features.data import Collection, Json
-from processes import Failed, Servers, cpu_seconds
+from processes import Failed, Servers
+from program import Program
 
-ROOT = Path(__file__).resolve().parents[3]
 # A server is idle once it uses less than this share of a core for this long.
 IDLE_CORES, IDLE_SECONDS, BUSY_SECONDS_MAX = 0.15, 0.06, 60
 
@@ -96,59 +93,15 @@ def lines(command: Sequence[object], stdin: str = "", env: Mapping[str, str] | N
     return done.stdout.splitlines()
 
 
-class Driver(Client):
-    """A client in another process, which follows the protocol in `jepsen-tests/clients/README.md`."""
-
-    def __init__(self, servers: Servers, command: Sequence[object], settings: Json) -> None:
-        self.servers, self.command, self.settings = servers, list(map(str, command)), settings
-        self.process: subprocess.Popen[str] | None = None
+class Driver(Program, Client):
+    """A client in another process."""
 
     @abstractmethod
     def translate(self, table: Table, call: Json) -> Json: ...
 
-    @contextmanager
-    def start(self) -> Iterator[subprocess.Popen[str]]:
-        pipe = subprocess.PIPE
-        with subprocess.Popen(self.command, stdin=pipe, stdout=pipe, text=True, env=environment()) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
-
-    def exchange(self, name: str, lanes: list[list[Json]]) -> list[Any]:
-        self.process = self.process or self.servers.enter(self.start())
-        assert self.process.stdin and self.process.stdout
-        requests, replies = self.process.stdin, self.process.stdout
-
-        def send() -> None:
-            for lane, calls in enumerate(lanes):
-                call = {"op": name, "id": str(lane), "calls": calls}
-                print(json.dumps({"number": lane, "client": self.settings, "call": call}), file=requests, flush=True)
-
-        # Large replies would otherwise fill their pipe while requests are still being written.
-        with ThreadPoolExecutor(1) as pool:
-            pool.submit(send)
-            answers = [replies.readline() for _ in lanes]
-        if not all(answers):
-            raise Failed(f"the driver has exited: {' '.join(self.command)}")
-        results = [reply["result"] for reply in sorted(map(json.loads, answers), key=lambda reply: reply["number"])]
-        if failures := [result for result in results if "ok" not in result]:
-            raise Failed(str(failures[0]))
-        return [result["ok"] for result in results]
-
     def prepare(self, table: Table, lanes: list[list[Json]]) -> None:
         self.lanes = lanes
-        self.exchange("hold", [[self.translate(table, call) for call in calls] for calls in lanes])
-
-    def run(self) -> None:
-        self.exchange("replay", [[] for _ in self.lanes])
-
-    def results(self) -> list[Any]:
-        return list(itertools.chain(*self.exchange("hold", [[] for _ in self.lanes])))
-
-    def cpu_seconds(self) -> float:
-        assert self.process
-        return cpu_seconds(self.process.pid)
+        self.hold([[self.translate(table, call) for call in calls] for calls in lanes])
 
 
 class System(ABC):
