@@ -3,8 +3,9 @@
 
 Each store keeps three copies on loopback, below TMPDIR, and acknowledges a write once two have synced it. The peers:
 
-  postgresql      a primary and two standbys with `ANY 1`. A quarter of each one's memory is `shared_buffers`
-  postgresql-tls  the same with TLS, also to the standbys. Compare `serve` with this peer
+  postgresql-tls  a primary and two standbys with `ANY 1`, and TLS to clients and standbys. Compare `serve` with it.
+                  A quarter of each server's memory is `shared_buffers`
+  postgresql      the same without TLS. Compare `borough dev` with it
   citus           a coordinator and two workers, each with two such standbys, and 8 shards. It takes part if the
                   PostgreSQL whose `initdb` is on the PATH has the extension, in version 11.2 or later
   defaults        `borough dev`: sled, 8 shards and a separate router
@@ -89,8 +90,8 @@ PEERS: dict[str, tuple[str, Callable[[str], Store]]] = {
     "best": ("Best settings", BestBorough),
     "best-8-shards": ("Best with 8 shards", lambda binary: BestBorough(binary, shards=8)),
 }
-USUAL_PEERS = ["postgresql", "citus", "defaults", "serve", "serve-split", "best", "best-8-shards"]
-LARGE_PEERS = ["postgresql", "serve", "best"]
+USUAL_PEERS = ["postgresql-tls", "serve", "serve-split", "postgresql", "citus", "defaults", "best", "best-8-shards"]
+LARGE_PEERS = ["postgresql-tls", "serve", "postgresql", "best"]
 TABLES: dict[str, Callable[[table.Row], str]] = {
     "Requests a second": table.rate,
     "Requests a second, with the servers' CPU in µs": lambda row: f"{table.rate(row)} ({row['cpuUs']['median']:,.0f})",

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Tests of what a run would not show to be wrong: figures, checks, the CPU time of children, and the cleanup.
 
-Needs PostgreSQL, wrk, and the path of Borough in PEERS_BINARY.
+Needs PostgreSQL, OpenSSL, wrk, and the path of Borough in PEERS_BINARY.
 """
 
 import os
@@ -22,8 +22,9 @@ from unittest import mock
 sys.dont_write_bytecode = True
 
 import picture
+import postgres
 import table
-from processes import Failed, Servers, stat
+from processes import Failed, Servers, output, stat
 from stores import generator, wrk
 from stores.borough import BestBorough
 from stores.citus import Citus
@@ -109,6 +110,15 @@ class Checks(unittest.TestCase):
         for request, reason in (("sign-up", "accounts after"), ("transfer", "the wallets hold")):
             with self.assertRaisesRegex(ValueError, reason):
                 store.check(DATA, request)
+
+    def test_postgresql_with_tls_has_no_link_without_it(self) -> None:
+        store = Postgres(has_tls=True)
+        store.start(self.servers(), DATA)
+        links = "SELECT backend_type, ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) ORDER BY 1"
+        found = output(postgres.programs() / "psql", "-XAt", "--command", links, store.address())
+        self.assertEqual(set(found.splitlines()), {"client backend|t", "walsender|t"})
+        with self.assertRaisesRegex(Failed, "no pg_hba.conf entry"):
+            store.server.run("psql", "sslmode=disable")
 
     def test_borough(self) -> None:
         servers, store = self.servers(), BestBorough(os.environ["PEERS_BINARY"])

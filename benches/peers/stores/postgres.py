@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 from itertools import islice
+from urllib.parse import quote
 
 import facts
 import postgres
@@ -111,9 +112,13 @@ class Postgres(Store):
         server = postgres.Server(*lines, parent=servers.directory, spawn=servers.spawn)
         if self.has_tls:
             key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -keyout data/server.key"
-            flags = f"req -x509 {key} -subj /CN=127.0.0.1 -out data/server.crt".split()
+            names = "-subj /CN=127.0.0.1 -addext subjectAltName=IP:127.0.0.1"
+            flags = f"req -x509 {key} {names} -out data/server.crt".split()
             subprocess.run([str(shutil.which("openssl")), *flags], check=True, capture_output=True, **server.options)
             server.configure("ssl = on")
+            # Clients and standbys would otherwise fall back to plain text without a word.
+            rules = (f"hostssl {database} all 127.0.0.1/32 trust\n" for database in ("all", "replication"))
+            (server.data / "pg_hba.conf").write_text("".join(rules))
         return servers.enter(server)
 
     def start(self, servers: Servers, data: Data) -> None:
@@ -128,7 +133,8 @@ class Postgres(Store):
             server.sql(PREWARM)
 
     def address(self) -> str:
-        return f"postgresql://postgres@127.0.0.1:{self.server.port}/postgres" + "?sslmode=require" * self.has_tls
+        tls = f"?sslmode=verify-full&sslrootcert={quote(str(self.server.data / 'server.crt'))}"
+        return f"postgresql://postgres@127.0.0.1:{self.server.port}/postgres" + tls * self.has_tls
 
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
         sample = pgbench.run(servers, self.address(), data, load, self.TRANSFER)
