@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An application's requests on PostgreSQL and Citus from pgbench, and on Borough from wrk.
+"""An application's requests on PostgreSQL, Citus and Borough, from pgbench, wrk and the client libraries.
 
 Each store keeps three copies on loopback, below TMPDIR, and acknowledges a write once two have synced it. The peers:
 
@@ -23,6 +23,11 @@ checkpoints are minutes apart, and need `long-put`.
 Requests choose uniformly among the users, wallets and authors. They all go to one router, which is the leader's if one
 node leads every shard. Writes to Borough carry idempotency keys, as its client libraries send them. A load whose name
 starts with `lone-` uses two connections, and `long-put` runs for minutes.
+
+In a load whose name starts with `node-` or `python-`, one program makes as many concurrent calls as there are
+connections, and its CPU time is shown too. It uses one Borough client with the default settings, or pg or psycopg with
+prepared statements and a connection for each concurrent call. Python uses asyncio. These loads warm up for at least
+three seconds, and have no latencies. Only their `get` and `query` run by default.
 
 `disk-get` and `disk-put` follow with new stores, one at a time. A cgroup limits each server's memory, page cache
 included, and there is ten times as much data. They need root, and are for `postgresql` and `serve` with their variants.
@@ -49,7 +54,7 @@ import rounds
 import table
 from processes import Servers, runs
 from rounds import number
-from stores import wrk
+from stores import application, wrk
 from stores.borough import BestBorough, Borough
 from stores.citus import Citus
 from stores.postgres import Postgres
@@ -72,13 +77,21 @@ REQUESTS = {
     "transfer": "Transfer between two wallets",
     "query": "An author's latest 20 posts",
 }
+# The title and the interface of each.
+LANGUAGES = {"node": ("Node.js", "typescript"), "python": ("Python", "asyncio")}
+PROGRAM_LOADS = {
+    f"{prefix}-{name}": f"{title}, from {language}"
+    for prefix, (language, _) in LANGUAGES.items()
+    for name, title in REQUESTS.items()
+}
 LOADS = {
     **REQUESTS,
     **{f"lone-{name}": f"{title}, two connections" for name, title in REQUESTS.items()},
+    **PROGRAM_LOADS,
     "long-put": "Write a document, sustained",
     **DISK_LOADS,
 }
-USUAL_LOADS = [*REQUESTS, "lone-get", "lone-query"]
+USUAL_LOADS = [*REQUESTS, "lone-get", "lone-query", "node-get", "node-query", "python-get", "python-query"]
 # Each has a title, and is made from the path of Borough's binary.
 PEERS: dict[str, tuple[str, Callable[[str], Store]]] = {
     "postgresql": ("PostgreSQL", lambda _: Postgres()),
@@ -92,12 +105,18 @@ PEERS: dict[str, tuple[str, Callable[[str], Store]]] = {
 }
 USUAL_PEERS = ["postgresql-tls", "serve", "serve-split", "postgresql", "citus", "defaults", "best", "best-8-shards"]
 LARGE_PEERS = ["postgresql-tls", "serve", "postgresql", "best"]
+# A table leaves out the rows whose cell is empty.
 TABLES: dict[str, Callable[[table.Row], str]] = {
     "Requests a second": table.rate,
     "Requests a second, with the servers' CPU in µs": lambda row: f"{table.rate(row)} ({row['cpuUs']['median']:,.0f})",
+    "CPU of a call in µs, as servers + client": lambda row: (
+        f"{row['cpuUs']['median']:,.0f} + {row['generatorCpuUs']['median']:,.0f}" * (row["load"] in PROGRAM_LOADS)
+    ),
     "Times the first column, with the range of the rounds": lambda row: table.times(row["ratio"]["perSecond"]),
     "p50 / p99 / longest, in ms": lambda row: (
         f"{row['p50Ms']['median']:,.2f} / {row['p99Ms']['median']:,.1f} / {row['maxMs']['max']:,.0f}"
+        if "p50Ms" in row
+        else ""
     ),
 }
 
@@ -154,13 +173,14 @@ def arguments() -> argparse.Namespace:
 
 
 def load_of(options: argparse.Namespace, name: str) -> Load:
-    request = re.sub("^(lone|long|disk)-", "", name)
+    request = re.sub(f"^(lone|long|disk|{'|'.join(LANGUAGES)})-", "", name)
     if name.startswith("lone-"):
         return Load(request, LONE_CONNECTIONS, options.warm_up, options.seconds)
     seconds = options.write_seconds if request in WRITES else options.seconds
     if name.startswith("long-"):
         seconds = max(1, options.long_seconds // options.rounds)
-    return Load(request, options.connections, options.warm_up, seconds)
+    interface = LANGUAGES[name.split("-")[0]][1] if name in PROGRAM_LOADS else ""
+    return Load(request, options.connections, options.warm_up, seconds, interface)
 
 
 def entry(options: argparse.Namespace, store: Store, data: Data) -> rounds.Entry:
@@ -169,14 +189,17 @@ def entry(options: argparse.Namespace, store: Store, data: Data) -> rounds.Entry
     def measure(servers: Servers, name: str) -> Sample:
         if takes_turns:
             warm_files(servers.directory)
-        sample = store.measure(servers, data, load_of(options, name))
-        if takes_turns and name in WRITES:
+        sample = store.measure(servers, data, load := load_of(options, name))
+        if takes_turns and load.request in WRITES and (name in WRITES or load.interface):
             servers.rest(options.rest)
         return sample
 
     if takes_turns:
         store.memory_bytes = SERVER_MEMORY_BYTES
     loads = [name for name in LOADS if name not in DISK_LOADS]
+    if isinstance(store, Citus):
+        # Its transfer is a script of pgbench.
+        loads = [name for name in loads if name not in ("node-transfer", "python-transfer")]
     return rounds.Entry(store, data, loads, measure, lambda _: store.warm_caches())
 
 
@@ -198,6 +221,9 @@ def disk_entry(options: argparse.Namespace, store: Store) -> rounds.Entry:
 def main() -> int:
     options = arguments()
     wrk.require()
+    for interface in {load_of(options, name).interface for name in options.loads} - {""}:
+        for store in options.stores.values():
+            application.require(store, interface)
     users, user_bytes = options.users, DOCUMENT_BYTES
     if options.gigabytes:
         users, user_bytes = round(options.gigabytes * 1e9 / LARGE_USER_BYTES), LARGE_USER_BYTES
@@ -213,7 +239,8 @@ def main() -> int:
     if told["rows"]:
         titles = LOADS | {name: title for name, (title, _) in PEERS.items()}
         for caption, cell in TABLES.items():
-            print(f"\n{caption}:\n\n{table.by_peer(told['rows'], titles, cell)}")
+            if rows := list(filter(cell, told["rows"])):
+                print(f"\n{caption}:\n\n{table.by_peer(rows, titles, cell)}")
         if options.picture:
             Path(options.picture).write_text(picture.draw(told) + "\n", encoding="utf-8")
     return 1 if told["failures"] else 0

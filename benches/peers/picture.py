@@ -52,7 +52,7 @@ def draw(told: Told) -> str:
     parts, x, height = [], LEFT, 0
     top = 50 + (len(peers) - 1) // LEGEND_COLUMNS * LABEL
     for figure, title, digits in PANELS:
-        drawn, bottom = panel(rows, colours, figure, title, digits, x, top)
+        drawn, bottom = panel([row for row in rows if figure in row], colours, figure, title, digits, x, top)
         parts += drawn
         x, height = x + ROOM + LEFT, max(height, bottom)
     for index, peer in enumerate(peers):

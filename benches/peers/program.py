@@ -28,6 +28,7 @@ BOROUGH_DRIVERS: Drivers = {
 # Their argument is the server's URL.
 POSTGRES_DRIVERS: Drivers = {
     "typescript": ["node", ROOT / "benches/peers/drivers/pg.ts"],
+    "asyncio": [sys.executable, "-B", ROOT / "benches/peers/psycopg_driver.py"],
 }
 
 

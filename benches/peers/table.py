@@ -40,7 +40,7 @@ def summary(
                 continue
             row: Row = {"load": load, "peer": peer, "rounds": len(own), "ratio": {}}
             base = base or own
-            for figure, *_ in columns:
+            for figure in (column.figure for column in columns if column.figure in own[0]):
                 values = [one[figure] for one in own]
                 row[figure] = {"median": statistics.median(values), "min": min(values), "max": max(values)}
                 row["ratio"][figure] = ratio_of(values, [one[figure] for one in base])
@@ -104,7 +104,8 @@ def markdown(told: Told, columns: Sequence[Column] = COLUMNS) -> str:
     body = [[row["load"], row["peer"]] for row in told["rows"]]
     for cells, row in zip(body, told["rows"], strict=True):
         for figure, _, digits, has_ratio in columns:
-            cells.extend([shown(row[figure], digits), times(row["ratio"][figure])][: 1 + has_ratio])
+            text = shown(row[figure], digits) if figure in row else ""
+            cells.extend([text, times(row["ratio"].get(figure))][: 1 + has_ratio])
     busy = [one["load1"] for one in told["samples"]]
     host = (
         f"{machine['cores']} cores ({machine['processor']}), {machine['memoryGiB']} GiB, {machine['kernel']}, "

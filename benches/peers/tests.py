@@ -78,6 +78,11 @@ class Figures(unittest.TestCase):
         self.assertEqual(len(titles), 2 * 3)
         self.assertIn("a: 200 (100–912)", titles)
 
+    def test_a_load_without_latencies_has_empty_cells_and_one_bar(self) -> None:
+        found = told([{name: value for name, value in sample("a", "get", 9).items() if "Ms" not in name}], ["a"])
+        self.assertIn("| get | a | 9 (9–9) | 1.00 |  |  |  | 10 (10–10) | 1.00 | 5 (5–5) |", table.markdown(found))
+        self.assertEqual(picture.draw(found).count("<title>"), 1)
+
     def test_a_stall_counts_for_the_requests_that_it_held_back(self) -> None:
         self.assertEqual(generator.percentiles(Counter({100: 99, 199: 1}), 100), [100, 100, 199])
         # The stall adds 900, 800 and so on, down to 200.

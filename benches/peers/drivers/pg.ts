@@ -35,8 +35,8 @@ async function run(database: pg.Client, { statements }: Call): Promise<unknown[]
     const name = names.get(text) ?? `s${names.size}`;
     names.set(text, name);
     const values = parameters.map((value) => (typeof value === "object" ? JSON.stringify(value) : value));
-    const { rows } = await database.query<[unknown]>({ name, text, values, rowMode: "array" });
-    found.push(rows.map(([value]) => value));
+    const { rows } = await database.query<unknown[]>({ name, text, values, rowMode: "array" });
+    found.push(rows.map((row) => (row.length === 1 ? row[0] : row)));
   }
   return found.flat();
 }

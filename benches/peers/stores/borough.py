@@ -15,8 +15,9 @@ from urllib.parse import urlsplit
 
 from cluster import REQUEST_SECONDS, dev, environment
 from processes import Failed, Servers, output, runs
-from stores import wrk
-from stores.store import COPIES, Data, Document, Load, Sample, Store
+from program import BOROUGH_DRIVERS, Json, Program
+from stores import application, wrk
+from stores.store import COPIES, PAGE, Data, Document, Load, Sample, Store
 
 # Disk space for each byte of documents, while they are being overwritten.
 SLED_FACTOR, FJALL_FACTOR = 3.5, 1.5
@@ -25,6 +26,8 @@ LOG_BYTES = 1 << 30
 
 
 class Borough(Store):
+    DRIVERS = BOROUGH_DRIVERS
+
     def __init__(self, binary: str, engine: str) -> None:
         super().__init__()
         self.binary = binary
@@ -141,7 +144,29 @@ class Borough(Store):
     def warm_up(self, servers: Servers, data: Data, load: Load) -> None:
         self.run(servers, data, dataclasses.replace(load, seconds=load.warm_up))
 
+    def program(self, lifetime: Servers, interface: str) -> Program:
+        # A client that is given no routers takes them from the environment, with the token and the CA.
+        routers: Json = {} if interface == "typescript" else {"routers": None}
+        settings = {"deadline_ms": REQUEST_SECONDS * 1000, **routers}
+        return Program(lifetime, self.DRIVERS[interface], settings, **self.client | {"BOROUGH_ROUTER": self.address()})
+
+    def translate(self, request: str, values: Json) -> Json:
+        match request:
+            case "sign-up":
+                email = f"{values['name']}@example.com"
+                return {"op": "create", "collection": "accounts", "document": {"email": email}}
+            case "transfer":
+                debit = {"op": "edit", "id": str(values["payer"]), "field": "balance", "amount": -1, "at_least": 0}
+                credit = {"op": "edit", "id": str(values["payee"]), "field": "balance", "amount": 1}
+                return {"op": "transact", "collection": "wallets", "writes": [debit, credit]}
+            case "query":
+                where, order = [("author", "=", str(values["wanted"]))], {"order_by": "created", "descending": True}
+                return {"op": "query", "collection": "posts", "where": where, "limit": PAGE, **order}
+        return {"op": request, "collection": "users", **values}
+
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        if load.interface:
+            return application.run(servers, self, data, load)
         self.warm_up(servers, data, load)
         return self.run(servers, data, load).sample()
 

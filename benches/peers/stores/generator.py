@@ -1,4 +1,4 @@
-"""What wrk and pgbench have in common: their threads, and how their results become comparable figures."""
+"""What the generators have in common: their threads, and how their results become comparable figures."""
 
 import math
 import os
@@ -34,7 +34,9 @@ def percentiles(latencies: Counter[int], interval: int) -> list[int]:
     return found
 
 
-def sample(*, requests: int, failed: int, seconds: float, latencies_us: Sequence[int], cpu: Sequence[float]) -> Sample:
+def sample(
+    *, requests: int, failed: int, seconds: float, cpu: Sequence[float], latencies_us: Sequence[int] = ()
+) -> Sample:
     """`requests` counts only those that succeeded. `cpu` is the seconds of the servers, and of the generator."""
     if requests <= 0:
         raise Failed(f"no request succeeded, and {failed} failed")
@@ -42,7 +44,7 @@ def sample(*, requests: int, failed: int, seconds: float, latencies_us: Sequence
         "requests": requests,
         "failed": failed,
         "perSecond": requests / seconds,
-        **{name: us / 1e3 for name, us in zip(("p50Ms", "p99Ms", "maxMs"), latencies_us, strict=True)},
+        **{name: us / 1e3 for name, us in zip(("p50Ms", "p99Ms", "maxMs"), latencies_us, strict=bool(latencies_us))},
         **{name: used * 1e6 / requests for name, used in zip(("cpuUs", "generatorCpuUs"), cpu, strict=True)},
         "load1": os.getloadavg()[0],
     }

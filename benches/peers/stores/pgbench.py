@@ -17,17 +17,23 @@ from stores.store import PAGE, Data, Load, Sample
 
 # pgbench cannot make up texts, so PUTs choose among this many scripts with a document each.
 DOCUMENTS = 16
-GET = r"""
+STATEMENTS = {
+    "get": "SELECT document FROM users WHERE id = :id",
+    "put": "INSERT INTO users VALUES (:id, :document) ON CONFLICT (id) DO UPDATE SET document = excluded.document",
+    "sign-up": "INSERT INTO accounts (email) VALUES (:name || '@example.com') RETURNING id",
+    "query": f"SELECT * FROM posts WHERE author = :wanted ORDER BY created DESC LIMIT {PAGE}",
+}
+GET = rf"""
 \set id random(0, :users - 1)
-SELECT document FROM users WHERE id = :id \gset
+{STATEMENTS["get"]} \gset
 """
-PUT = r"""
+PUT = rf"""
 \set id random(0, :users - 1)
-INSERT INTO users VALUES (:id, :document_{}) ON CONFLICT (id) DO UPDATE SET document = excluded.document;
+{STATEMENTS["put"]};
 """
-SIGN_UP = r"""
+SIGN_UP = rf"""
 \set name random(0, 999999999999999999)
-INSERT INTO accounts (email) VALUES (:name || '@example.com') RETURNING id;
+{STATEMENTS["sign-up"]};
 """
 WALLETS = r"""
 \set payer random(0, :wallets - 1)
@@ -37,14 +43,14 @@ WALLETS = r"""
 QUERY = rf"""
 \set wanted random(0, :authors - 1)
 \set created -1
-SELECT * FROM posts WHERE author = :wanted ORDER BY created DESC LIMIT {PAGE} \aset
+{STATEMENTS["query"]} \aset
 \set page_is_full 1 / CASE WHEN :created = :wanted + :authors * (:posts_per_author - {PAGE}) THEN 1 ELSE 0 END
 """
 
 
 def scripts(request: str, transfer: str) -> list[tuple[str, int]]:
     """Each with its weight."""
-    puts = [(PUT.format(n), 1) for n in range(DOCUMENTS)]
+    puts = [(PUT.replace(":document", f":document_{n}"), 1) for n in range(DOCUMENTS)]
     single = {"get": GET, "sign-up": SIGN_UP, "transfer": WALLETS + transfer, "query": QUERY}
     return {"put": puts, "mix": [(GET, 19 * DOCUMENTS), *puts]}.get(request) or [(single[request], 1)]
 

@@ -9,7 +9,8 @@ from urllib.parse import quote
 import facts
 import postgres
 from processes import Servers, output
-from stores import pgbench
+from program import POSTGRES_DRIVERS, Json, Program
+from stores import application, pgbench
 from stores.store import COPIES, Data, Load, Sample, Store
 
 GIB = 1 << 30
@@ -62,6 +63,7 @@ def replicate(servers: Servers, primary: postgres.Server) -> list[postgres.Serve
 
 
 class Postgres(Store):
+    DRIVERS = POSTGRES_DRIVERS
     PRIMARIES = 1
     TRANSFER = (
         "UPDATE wallets SET balance = balance + CASE id WHEN :payer THEN -1 ELSE 1 END WHERE id IN (:payer, :payee);"
@@ -136,7 +138,20 @@ class Postgres(Store):
         tls = f"?sslmode=verify-full&sslrootcert={quote(str(self.server.data / 'server.crt'))}"
         return f"postgresql://postgres@127.0.0.1:{self.server.port}/postgres" + tls * self.has_tls
 
+    def program(self, lifetime: Servers, interface: str) -> Program:
+        # The programs do not retry after a deadlock. An index scan avoids it, by locking in the order of the ids.
+        options = "-c enable_seqscan=off -c enable_bitmapscan=off"
+        return Program(lifetime, [*self.DRIVERS[interface], self.address()], {}, PGOPTIONS=options)
+
+    def translate(self, request: str, values: Json) -> Json:
+        text = pgbench.STATEMENTS.get(request, self.TRANSFER)
+        for number, name in enumerate(values, 1):
+            text = text.replace(f":{name}", f"${number}")
+        return {"statements": [(text, list(values.values()))]}
+
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
+        if load.interface:
+            return application.run(servers, self, data, load)
         sample = pgbench.run(servers, self.address(), data, load, self.TRANSFER)
         if load.request == "sign-up":
             self.sign_ups_acknowledged += int(sample["acknowledged"])

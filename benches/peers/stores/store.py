@@ -10,6 +10,7 @@ from pathlib import Path
 
 import memory
 from processes import Servers
+from program import Drivers, Json, Program
 
 POSTS_PER_AUTHOR = 100
 PAGE = 20
@@ -82,6 +83,8 @@ class Load:
     connections: int
     warm_up: int
     seconds: int
+    # One of a store's `DRIVERS`, to send the load in place of wrk or pgbench.
+    interface: str = ""
 
 
 class Peer(ABC):
@@ -110,6 +113,8 @@ class Peer(ABC):
 class Store(Peer):
     """Three durable copies of the data. A write is acknowledged once two of them have synced it."""
 
+    DRIVERS: Drivers
+
     def __init__(self) -> None:
         # What each server's caches and buffers are sized for, if not for its share of this machine.
         self.memory_bytes: int | None = None
@@ -119,6 +124,13 @@ class Store(Peer):
     @abstractmethod
     def send(self, servers: Servers, data: Data, load: Load) -> Sample:
         """Warms up and measures. Counts the sign-ups of both."""
+
+    @abstractmethod
+    def program(self, lifetime: Servers, interface: str) -> Program: ...
+
+    @abstractmethod
+    def translate(self, request: str, values: Json) -> Json:
+        """The call that makes a program send the request."""
 
     @abstractmethod
     def warm_caches(self) -> None:
