@@ -171,6 +171,8 @@ def check_project(app: Path, packages: Path, env: dict[str, str]) -> None:
     print("Jest: ok", flush=True)
     tsc = REPOSITORY / "client/typescript/node_modules/.bin/tsc"
     common = ["--strict", "--skipLibCheck", "--esModuleInterop", "--declaration", "--target", "es2022", "--types", "node"]
+    # TypeScript 6 still resolves modules as node10 does, but only for projects that set this.
+    common += ["--ignoreDeprecations", "6.0"]
     for module, resolution in MODULE_SETTINGS:
         run(tsc, *common, "--outDir", "out", "--module", module, "--moduleResolution", resolution, "module.mts", cwd=app)
         print(f"tsc --module {module}: ok", flush=True)
