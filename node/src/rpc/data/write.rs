@@ -342,6 +342,7 @@ mod tests {
         let index_task = Some(Box::new(wire::IndexTask { task: Some(Task::Define(info.clone())) }));
         let mut define = wire::Command { index_task, ..Default::default() };
         leader.propose(&mut define, background_deadline()).await.unwrap();
+        assert!(transactions::backfill::build_empty(&leader, std::slice::from_ref(&info)).await.unwrap());
         let map = wire::ClusterMap {
             epoch: 6,
             format: format::V7,
