@@ -7,6 +7,7 @@ is free counts too. A failure ends the program.
 """
 
 import json
+import math
 import select
 import sys
 import time
@@ -35,18 +36,20 @@ def main() -> None:
     receive(free[-1])
     print("ready", flush=True)
     sent: dict[Any, tuple[HTTPConnection, float]] = {}
-    latencies, due, inputs, has_waited = [], time.monotonic(), [sys.stdin], False
-    while inputs or sent:
-        if inputs and free and due <= (now := time.monotonic()):
+    latencies, due, end, has_waited = [], time.monotonic(), math.inf, False
+    # The requests that a last stall has kept from being sent count too.
+    while due <= end or sent:
+        if free and due <= min(now := time.monotonic(), end):
             connection = free.pop()
             sent[connection.sock] = connection, due if has_waited else now
             send(connection, method)
             due += 1 / PER_SECOND
             has_waited = not free or (has_waited and due <= now)
-        seconds = max(due - time.monotonic(), 0) if inputs and free else None
+        seconds = max(due - time.monotonic(), 0) if free and due <= end else None
+        inputs = [sys.stdin] if end == math.inf else []
         for ready in select.select([*inputs, *sent], [], [], seconds)[0]:
             if ready is sys.stdin:
-                inputs = []
+                end = time.monotonic()
                 continue
             connection, start = sent.pop(ready)
             receive(connection)
