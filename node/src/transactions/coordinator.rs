@@ -258,7 +258,7 @@ impl<'h, H: Host> Coordinator<'h, H> {
                 }
                 Ok(()) => {}
                 Err(fault) if self.done() == 0 => return Err(fault),
-                // Only a resend renews the check, so without one every later round would be refused too.
+                // Try again here, unless a reference has changed: only a resend checks the caller's rights anew.
                 Err(fault)
                     if matches!(fault.code(), FaultCode::Contended | FaultCode::DeadlineExceeded)
                         && fault.outcome() == Outcome::NotApplied
