@@ -12,6 +12,7 @@ import pytest
 import borough
 from blocking import Connect, until
 from borough._routers import Routers
+from borough._sync.sender import Sender
 from borough.testing import Cluster
 from proxy import Exchange, Proxy
 
@@ -60,8 +61,15 @@ def test_the_pause_before_a_probe_doubles_up_to_its_limit(monkeypatch: pytest.Mo
 
 
 def test_no_probe_outlives_close(
-    connect: Connect, cluster: Cluster, silent: Proxy, loop: asyncio.AbstractEventLoop
+    connect: Connect, cluster: Cluster, silent: Proxy, loop: asyncio.AbstractEventLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    probe = Sender._probe
+
+    def end_late(sender: Sender, router: str) -> None:
+        probe(sender, router)
+        time.sleep(0.3)
+
+    monkeypatch.setattr(Sender, "_probe", end_late)
     db = connect([silent.url, cluster.url], headers={"x-gateway": "key"})
     call_until_probed(db, silent)
     assert silent.seen[-1].headers["x-gateway"] == "key"

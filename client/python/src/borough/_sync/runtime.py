@@ -175,7 +175,8 @@ class Connections:
 
     def close(self) -> None:
         for probe in list(self._own_pool().probes.values()):
-            probe.join(PROBE_SECONDS)
+            # A probe that has just begun gives up after PROBE_SECONDS, and then has yet to close its connection.
+            probe.join(2 * PROBE_SECONDS)
         self._replace_pool()
 
     def _replace_pool(self) -> None:
