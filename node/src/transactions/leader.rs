@@ -247,7 +247,10 @@ impl Leader {
         // Replicas of release 0.7 would ignore a filter.
         let is_filtered_early = command.units.iter().any(|unit| unit.filter.is_some())
             && !self.map().has(Feature::WritesByFilter);
-        if is_marked_early || is_filtered_early {
+        // And they would store the document.
+        let is_minimal_early = command.units.iter().flat_map(|unit| &unit.ops).any(wire::Op::omits_document)
+            && !self.map().has(Feature::MinimalEdits);
+        if is_marked_early || is_filtered_early || is_minimal_early {
             return Err(Fault::new(FaultCode::NotFresh, "this node has not received the cluster map yet"));
         }
         admit_session(&self.shard, command)?;

@@ -145,6 +145,18 @@ impl wire::Op {
         self.options.as_ref().is_some_and(|options| options.returns)
     }
 
+    /// Whether its reply leaves out the document that it produces.
+    pub fn omits_document(&self) -> bool {
+        self.options.as_ref().is_some_and(|options| options.omits_document)
+    }
+
+    /// Whether it is a patch, an add or an update whose reply has the resulting document.
+    pub fn shows_edited_document(&self) -> bool {
+        use wire::op::Action;
+        matches!(self.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)))
+            && !self.omits_document()
+    }
+
     /// Whether it deletes a partition.
     pub fn deletes_all(&self) -> bool {
         matches!(self.action, Some(wire::op::Action::DeleteAll(_)))

@@ -73,6 +73,11 @@ pub use upgrade::FormatUpgrade;
 /// Header names of the contract, lower case.
 pub mod headers {
     pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
+    /// Optional behaviour that the caller asks for (RFC 7240).
+    pub const PREFER: &str = "prefer";
+    pub const PREFERENCE_APPLIED: &str = "preference-applied";
+    /// The preference for a write's response without the document.
+    pub const RETURN_MINIMAL: &str = "return=minimal";
     pub const SESSION: &str = "borough-session";
     pub const EXPIRES: &str = "borough-expires";
     /// `dropped` on a repeated write whose stored response body is gone.

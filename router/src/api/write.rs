@@ -13,14 +13,14 @@ use axum::response::Response;
 use borough_proto::data::document::present;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::rest::http_api::UpdateRequest;
-use borough_proto::rest::http_api::headers::{BODY, MERGE_PATCH};
+use borough_proto::rest::http_api::headers::{BODY, MERGE_PATCH, PREFERENCE_APPLIED, RETURN_MINIMAL};
 use borough_proto::wire::op::Action;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_query::writes::add;
 use borough_query::writes::update::check_conditions;
 use borough_query::writes::write::create::{self, Create};
 use borough_query::writes::write::status::{Named, is_body_dropped};
-use borough_query::writes::write::{Change, Write, check_ttls, require_precondition};
+use borough_query::writes::write::{Change, Write, check_ttls, omit_documents, require_precondition};
 use bytes::Bytes;
 use http::header::{CONTENT_LOCATION, HeaderValue, LOCATION};
 use http::{Method, StatusCode};
@@ -29,7 +29,7 @@ use uuid::Uuid;
 use super::call::{Call, shard_of};
 use crate::auth::Right;
 use crate::http::answer::{Trace, empty, json, put_etag, put_expires};
-use crate::http::headers::Conditions;
+use crate::http::headers::{Conditions, prefers_minimal};
 use crate::http::path::document_path;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -137,48 +137,56 @@ struct Sent {
     reply: wire::OpReply,
     trace: Trace,
     put: Option<wire::Put>,
-    hidden: bool,
+    /// Whether the response has the document.
+    shows: bool,
     added: Vec<wire::AddField>,
 }
 
 async fn send(call: &Call<'_>, mut unit: wire::Unit, named: &Named<'_>) -> Result<Sent, Refusal> {
+    let put = match unit.ops.first().and_then(|op| op.action.as_ref()) {
+        Some(Action::Put(put)) => Some(put.clone()),
+        _ => None,
+    };
+    // Where no path can name a new document, only the body tells its key.
+    let is_minimal = prefers_minimal(&call.head.headers)
+        && (!named.create || document_path(named.collection, named.id, named.sort).is_some());
+    // The merged document shows what was there before: not to a caller who may only write.
+    let shows = (put.is_some() || call.caller.can_read(named.collection, named.id)) && !is_minimal;
     let shard = {
         let map = call.map().await?;
         check_ttls(&map, &unit.ops)?;
         own_id::authorize(call.caller, &map, &unit.ops, |refusal, _| refusal)?;
         cascades::authorize(call, &map, &mut unit, |refusal, _| refusal)?;
+        if !shows {
+            omit_documents(&map, &mut unit);
+        }
         shard_of(&map, named.id)?
     };
-    let put = match unit.ops.first().and_then(|op| op.action.as_ref()) {
-        Some(Action::Put(put)) => Some(put.clone()),
-        _ => None,
-    };
-    // The merged document shows what was there before: not to a caller who may only write.
-    let hidden = put.is_none() && !call.caller.can_read(named.collection, named.id);
-    unit.idempotency.iter_mut().for_each(|key| key.omit_documents = hidden);
     let added = unit.ops.first().map(add::fields).unwrap_or_default();
     let mut answer = call.app.forwarder.write(shard, vec![unit], call.deadline).await?;
     let mut trace = call.trace();
     trace.note_write(&answer);
     let reply = answer.body.units.pop().and_then(|mut unit| unit.ops.pop()).unwrap_or_default();
-    Ok(Sent { reply, trace, put, hidden, added })
+    Ok(Sent { reply, trace, put, shows, added })
 }
 
 fn respond(call: &Call<'_>, sent: Sent, named: Named<'_>) -> Result<Response, Refusal> {
-    let Sent { reply, trace, put, hidden, added } = sent;
+    let Sent { reply, trace, put, shows, added } = sent;
     let mut named = named;
     named.added = &added;
     let status = named.status(&reply, call.app.forwarder.watch().topology().map());
     let result = status.map_err(Refusal::from).map(|status| {
-        let dropped = put.is_none() && !hidden && is_body_dropped(&reply);
+        let dropped = shows && put.is_none() && is_body_dropped(&reply);
         let document = match put {
+            _ if status == 204 || !shows || dropped => None,
             Some(put) => Some(present(named.id, named.sort, put.flags, &put.document)),
-            None if status == 204 || hidden || dropped => None,
             None => Some(present(named.id, named.sort, reply.flags, &reply.document)),
         };
         let mut response = done(status, document, &reply, named);
         if dropped {
             response.headers_mut().insert(BODY, HeaderValue::from_static("dropped"));
+        } else if !shows && prefers_minimal(&call.head.headers) {
+            response.headers_mut().insert(PREFERENCE_APPLIED, HeaderValue::from_static(RETURN_MINIMAL));
         }
         response
     });
@@ -204,15 +212,17 @@ fn done(status: u16, document: Option<Bytes>, reply: &wire::OpReply, named: Name
     let headers = response.headers_mut();
     put_etag(headers, reply.version);
     put_expires(headers, reply.expires_ms);
-    if has_document
+    if (has_document || named.create)
         && let Some(path) = document_path(named.collection, named.id, named.sort)
         && let Ok(path) = HeaderValue::try_from(path)
     {
         if named.create {
             headers.insert(LOCATION, path.clone());
         }
-        // Says that the ETag belongs to the response body, which may have gained an `id` (RFC 9110 §8.7).
-        headers.insert(CONTENT_LOCATION, path);
+        if has_document {
+            // Says that the ETag belongs to the response body, which may have gained an `id` (RFC 9110 §8.7).
+            headers.insert(CONTENT_LOCATION, path);
+        }
     }
     response
 }

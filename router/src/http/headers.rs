@@ -191,6 +191,19 @@ pub fn timeout(headers: &HeaderMap, default: Duration) -> Result<Duration, Refus
     })
 }
 
+/// The items of all `Prefer` headers.
+pub fn preferences(headers: &HeaderMap) -> impl Iterator<Item = &str> {
+    let lists = headers.get_all(names::PREFER).into_iter().filter_map(|value| value.to_str().ok());
+    lists.flat_map(|list| list.split(',')).map(str::trim)
+}
+
+/// Whether the first `return` preference is `minimal`, in any spelling that RFC 7240 allows.
+pub fn prefers_minimal(headers: &HeaderMap) -> bool {
+    let mut pairs = preferences(headers).filter_map(|item| item.split(';').next()?.split_once('='));
+    let found = pairs.find(|(name, _)| name.trim().eq_ignore_ascii_case("return"));
+    found.is_some_and(|(_, value)| value.trim().trim_matches('"').eq_ignore_ascii_case("minimal"))
+}
+
 /// `Idempotency-Key`.
 ///
 /// # Errors

@@ -6,8 +6,8 @@ use borough_proto::rest::http_api::AddRequest;
 use borough_proto::rest::openapi::Document;
 
 use super::parameters::{
-    Conditions, Expand, Filter, Freshness, Full, Idempotency, InCollection, NewTtl, OfId, OfSort, OrderBy,
-    Paging, RefreshAhead, Session, SortRange, Timeout, Ttl, View,
+    Conditions, Expand, Filter, Freshness, Full, Idempotency, InCollection, Minimal, NewTtl, OfId, OfSort,
+    OrderBy, Paging, RefreshAhead, Session, SortRange, Timeout, Ttl, View,
 };
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, ReadProblems, WriteProblems};
 
@@ -29,7 +29,7 @@ pub struct Routes;
 
 /// Create a document under its own id or a generated one (UUIDv7)
 #[utoipa::path(post, path = "/v1/{collection}", operation_id = "createDocument", tag = "documents",
-    params(InCollection, Ttl, Idempotency, Session, Timeout),
+    params(InCollection, Ttl, Minimal, Idempotency, Session, Timeout),
     request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 201, description = "Created.", body = Document), (status = 409, response = Problem), WriteProblems, BodyProblems, CallProblems))]
 fn create_document() {}
@@ -45,7 +45,7 @@ fn get_document() {}
 
 /// Create or replace a document
 #[utoipa::path(put, path = "/v1/{collection}/{id}", operation_id = "putDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, Ttl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, Conditions, Ttl, Minimal, Idempotency, Session, Timeout),
     request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 200, description = "Replaced.", body = Document), (status = 201, description = "Created.", body = Document),
         (status = 405, response = Problem), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
@@ -53,7 +53,7 @@ fn put_document() {}
 
 /// Merge into a document (RFC 7396)
 #[utoipa::path(patch, path = "/v1/{collection}/{id}", operation_id = "patchDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content((Document = "application/merge-patch+json", example = json!({"city": "London", "phone": null})),
         (Document = "application/json", example = json!({"city": "London", "phone": null})))),
     responses((status = 200, description = "The document after the merge.", body = Document),
@@ -75,7 +75,7 @@ fn get_item() {}
 
 /// Create or replace an item
 #[utoipa::path(put, path = "/v1/{collection}/{id}/{sort}", operation_id = "putItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, Ttl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, Ttl, Minimal, Idempotency, Session, Timeout),
     request_body(content = Document, example = json!({"name": "Ada"})),
     responses((status = 200, description = "Replaced.", body = Document), (status = 201, description = "Created.", body = Document),
         ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
@@ -83,7 +83,7 @@ fn put_item() {}
 
 /// Merge into an item (RFC 7396)
 #[utoipa::path(patch, path = "/v1/{collection}/{id}/{sort}", operation_id = "patchItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content((Document = "application/merge-patch+json", example = json!({"city": "London", "phone": null})),
         (Document = "application/json", example = json!({"city": "London", "phone": null})))),
     responses((status = 200, description = "The item after the merge.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
@@ -97,14 +97,14 @@ fn delete_item() {}
 
 /// Add to numbers in a document atomically, within optional bounds
 #[utoipa::path(post, path = "/v1/{collection}/{id}:add", operation_id = "addToDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content = AddRequest, example = json!({"add": {"logins": 1}, "atMost": {"logins": 5}})),
     responses((status = 200, description = "The updated document.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn add_to_document() {}
 
 /// Add to numbers in an item atomically, within optional bounds
 #[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:add", operation_id = "addToItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content = AddRequest, example = json!({"add": {"logins": 1}, "atMost": {"logins": 5}})),
     responses((status = 200, description = "The updated item.", body = Document), ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
 fn add_to_item() {}

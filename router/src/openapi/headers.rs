@@ -12,6 +12,7 @@ const ALL: &[(&str, &str)] = &[
     ("Borough-Expires", "When the document expires (RFC 3339)."),
     ("Borough-Refresh", "With `refreshAhead`: `1` if this reader should renew the document."),
     ("Borough-Body", "`dropped`: this repeats an earlier write, whose response body is no longer stored."),
+    ("Preference-Applied", "`return=minimal`: the body is empty, as the request asked."),
     ("Borough-Shard", "The shards involved. `none` for admin calls and requests rejected before routing."),
     ("Borough-Node", "The nodes that responded. `none` if the router responded by itself."),
     (
@@ -95,10 +96,10 @@ fn describe(operation: &mut Operation) {
         }
         match id.as_str() {
             "getDocument" | "getItem" => add(response, &["Cache-Status", "Borough-Refresh"]),
-            "createDocument" => add(response, &["Location", "Content-Location"]),
-            "putDocument" | "putItem" => add(response, &["Content-Location"]),
+            "createDocument" => add(response, &["Location", "Content-Location", "Preference-Applied"]),
+            "putDocument" | "putItem" => add(response, &["Content-Location", "Preference-Applied"]),
             "patchDocument" | "patchItem" | "addToDocument" | "addToItem" | "updateDocument"
-            | "updateItem" => add(response, &["Content-Location", "Borough-Body"]),
+            | "updateItem" => add(response, &["Content-Location", "Preference-Applied", "Borough-Body"]),
             "transact" | "runTransaction" => add(response, &["Borough-Body"]),
             _ => {}
         }

@@ -239,6 +239,14 @@ pub struct AnyOrder {
     prefer: String,
 }
 
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct Minimal {
+    /// `return=minimal`: the response has the usual status and `ETag`, but no body.
+    #[param(rename = "Prefer", required = false)]
+    prefer: String,
+}
+
 /// What every write takes.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]

@@ -8,7 +8,9 @@ use borough_proto::rest::http_api::{
 };
 use borough_proto::rest::openapi::Document;
 
-use super::parameters::{Conditions, Idempotency, InCollection, NewTtl, OfId, OfSort, Session, Timeout};
+use super::parameters::{
+    Conditions, Idempotency, InCollection, Minimal, NewTtl, OfId, OfSort, Session, Timeout,
+};
 use super::problems::{BodyProblems, CallProblems, ConditionProblems, Problem, WriteProblems};
 
 #[derive(utoipa::OpenApi)]
@@ -41,7 +43,7 @@ pub(super) fn allow_empty_bodies(api: &mut serde_json::Value) {
 
 /// Change fields, counters and arrays of a document atomically, or create it
 #[utoipa::path(post, path = "/v1/{collection}/{id}:update", operation_id = "updateDocument", tag = "documents",
-    params(InCollection, OfId, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content = UpdateRequest, example = json!({"add": {"hits": 1}, "atMost": {"hits": 10}, "orCreate": {"ttl": "60s"}})),
     responses((status = 200, description = "The updated document.", body = Document), (status = 201, description = "Created.", body = Document),
         ConditionProblems, WriteProblems, BodyProblems, CallProblems))]
@@ -49,7 +51,7 @@ fn update_document() {}
 
 /// Change fields, counters and arrays of an item atomically, or create it
 #[utoipa::path(post, path = "/v1/{collection}/{id}/{sort}:update", operation_id = "updateItem", tag = "documents",
-    params(InCollection, OfId, OfSort, Conditions, NewTtl, Idempotency, Session, Timeout),
+    params(InCollection, OfId, OfSort, Conditions, NewTtl, Minimal, Idempotency, Session, Timeout),
     request_body(content = UpdateRequest, example = json!({"addToSet": {"tags": ["rust"]}, "orCreate": {}})),
     responses((status = 200, description = "The updated item.", body = Document), (status = 201, description = "Created.", body = Document),
         ConditionProblems, WriteProblems, BodyProblems, CallProblems))]

@@ -7,23 +7,25 @@ use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::wire::{self, OpStatus};
 use borough_query::language::path::{Found, Lookup, Step, is_extended, steps};
 
-use super::merge::{self, Edits, Merged};
+use super::merge::{self, Edits, Merged, Valid};
 use crate::status;
 
 /// The document after `add`, or the refusal that names the field.
 #[expect(clippy::result_large_err, reason = "either way, the result becomes a reply of that size")]
 pub(crate) fn document(
     live: &Lookup<'_, '_>,
+    valid: Option<Valid>,
     add: &wire::Add,
     op: &wire::Op,
 ) -> Result<Merged, wire::OpReply> {
-    let (mut document, mut done) = rewrite(live, &add.fields, 0, op)?;
+    let (mut document, mut done) = rewrite(live, valid, &add.fields, 0, op)?;
     while let Some(rest @ [_, ..]) = add.fields.get(done..) {
         let (body, work) = (document.body, live.work());
+        let valid = valid.and(Some(Valid { flags: document.flags }));
         // Merging and validating read it too.
         work.read(&body);
         work.read(&body);
-        (document, done) = rewrite(&Lookup::new(&body, work), rest, done, op)?;
+        (document, done) = rewrite(&Lookup::new(&body, work), valid, rest, done, op)?;
     }
     Ok(document)
 }
@@ -32,6 +34,7 @@ pub(crate) fn document(
 #[expect(clippy::result_large_err, reason = "as above")]
 fn rewrite(
     before: &Lookup<'_, '_>,
+    valid: Option<Valid>,
     fields: &[wire::AddField],
     done: usize,
     op: &wire::Op,
@@ -47,9 +50,10 @@ fn rewrite(
             plain.push((field.path.as_str(), sum));
         }
     }
+    let valid = edits.keep(valid);
     let (body, patch) =
         (edits.apply(before.body()).map_err(|why| refuse(done, why))?, merge::patch_of(plain));
-    let merged = merge::all(&body, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref());
+    let merged = merge::all(&body, valid, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref());
     Ok((merged.map_err(|error| refuse(done, error.into()))?, done + paths.len()))
 }
 

@@ -1,8 +1,9 @@
 //! RFC 7396 merge patch on raw JSON. Members that the patch does not name keep their exact bytes, including their
 //! order and the precision of numbers. Only objects that the patch descends into are rewritten.
 //!
-//! Each text is read once, and recursion is bounded by the depth limit. Both texts come from the network, so the
-//! patch is validated before the merge and the result after it. Nothing malformed is ever stored (I10).
+//! Each text is read once, and recursion is bounded by the depth limit. Nothing malformed is ever stored (I10): a patch
+//! is validated before the merge. So is the result, unless the target was [`Valid`] and the patch leaves its key alone.
+//! Such a result consists of valid members at their old depths, so only its size can be wrong.
 
 mod set;
 
@@ -11,7 +12,7 @@ use std::collections::BTreeMap;
 
 use borough_proto::cluster::format::Feature;
 use borough_proto::data::decimal::Decimal;
-use borough_proto::data::document::{DocumentError, flags, inspect, inspect_unbounded};
+use borough_proto::data::document::{DocumentError, Inspected, flags, inspect, inspect_unbounded};
 use borough_proto::limits;
 use borough_proto::wire::OpStatus;
 use bytes::Bytes;
@@ -26,6 +27,12 @@ const OBJECT_FORM_BYTES_MAX: usize = 256;
 pub(crate) struct Merged {
     pub body: Bytes,
     /// DOCUMENT_* bits.
+    pub flags: u32,
+}
+
+/// Says that a text was a stored document, and that whatever has been put into it since is valid there.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Valid {
     pub flags: u32,
 }
 
@@ -53,35 +60,30 @@ impl From<MergeError> for OpStatus {
     }
 }
 
-/// Merges `patch` into the document (`id`, `sort`), whose body is `target`.
+/// Merges `patches` in order into the document (`id`, `sort`), whose body is `target`. Only the last result must be
+/// within the size limit.
 ///
 /// # Errors
-/// [`MergeError`] if the patch is not an object within the limits, or the result is not a valid document for this key.
-pub(crate) fn document(
-    target: &[u8],
-    patch: &[u8],
-    id: &str,
-    sort: Option<&str>,
-) -> Result<Merged, MergeError> {
-    all(target, [patch], id, sort)
-}
-
-/// Merges several patches in order. Only the last result must be within the size limit.
+/// [`MergeError`] if a patch is not an object within the limits, or the result is not a valid document for this key.
 pub(crate) fn all<'p>(
     target: &[u8],
+    mut valid: Option<Valid>,
     patches: impl IntoIterator<Item = &'p [u8]>,
     id: &str,
     sort: Option<&str>,
 ) -> Result<Merged, MergeError> {
     let mut body = Cow::Borrowed(text(target)?);
     for patch in patches {
-        inspect_unbounded(patch)?;
+        if inspect_unbounded(patch)? != Inspected::default() {
+            valid = None;
+        }
         body = Cow::Owned(merge(&body, text(patch)?)?);
     }
     let body = Bytes::from(body.into_owned());
-    let inspected = inspect(&body)?;
-    let flags = flags(&inspected, id, sort)?;
-    drop(inspected);
+    let flags = match valid {
+        Some(valid) if body.len() <= limits::DOCUMENT_BYTES_MAX => valid.flags,
+        _ => flags(&inspect(&body)?, id, sort)?,
+    };
     Ok(Merged { body, flags })
 }
 
@@ -90,9 +92,9 @@ fn text(bytes: &[u8]) -> Result<&str, MergeError> {
 }
 
 fn merge(target: &str, patch: &str) -> Result<String, MergeError> {
+    let mut merged = String::with_capacity(target.len() + patch.len());
     let patch = Cursor::new(patch).patch(1)?;
     let target = Cursor::new(target).target(&patch, 1)?;
-    let mut merged = String::new();
     write_merged(&mut merged, &target, &patch);
     Ok(merged)
 }
@@ -253,12 +255,12 @@ impl<'a> Cursor<'a> {
         self.take(b'"')?;
         let start = self.at - 1;
         loop {
-            match self.byte() {
-                Some(b'"') => break,
-                Some(b'\\') => self.at += 2,
-                Some(_) => self.at += 1,
-                None => return Err(self.malformed()),
+            let rest = self.text.as_bytes().get(self.at..).unwrap_or_default();
+            self.at += memchr::memchr2(b'"', b'\\', rest).ok_or_else(|| self.malformed())?;
+            if self.byte() == Some(b'"') {
+                break;
             }
+            self.at += 2;
         }
         self.at += 1;
         self.since(start)
@@ -482,6 +484,10 @@ mod tests {
 
     use super::*;
     use crate::tests::naive_merge;
+
+    fn document(target: &[u8], patch: &[u8], id: &str, sort: Option<&str>) -> Result<Merged, MergeError> {
+        all(target, None, [patch], id, sort)
+    }
 
     fn merged(target: &str, patch: &str) -> String {
         let merged = document(target.as_bytes(), patch.as_bytes(), "1", None).unwrap();

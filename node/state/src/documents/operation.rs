@@ -11,6 +11,7 @@ use borough_query::language::path::Lookup;
 use bytes::Bytes;
 
 use super::filter::Filter;
+use super::merge::Valid;
 use super::record::{CLAIM, Record};
 use super::size::{document_bytes, size_of_record};
 use super::{add, merge, update};
@@ -134,6 +135,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let patched = |merged: merge::Merged| {
             (OpStatus::Merged, Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }))
         };
+        let valid =
+            live.filter(|_| self.header.has(Feature::MinimalEdits)).map(|live| Valid { flags: live.flags });
         let result = match (action, live) {
             (Action::Put(put), _) if put.document.len() > limits::DOCUMENT_BYTES_MAX => {
                 Err(status(OpStatus::TooLarge))
@@ -143,29 +146,30 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 Some(Record { flags: put.flags, version, expires_ms: deadline, body: put.document.clone() }),
             )),
             (Action::Merge(merge), Some(live)) => {
-                merge::document(&live.body, &merge.patch, &op.id, op.sort.as_deref())
+                merge::all(&live.body, valid, [&merge.patch[..]], &op.id, op.sort.as_deref())
                     .map(patched)
                     .map_err(|refused| status(refused.into()))
             }
             (Action::Add(add), Some(_)) => {
                 match update::misread(&lookup, add.fields.iter().map(|field| &field.path), format) {
                     Some(refusal) => Err(refusal),
-                    None => add::document(&lookup, add, op).map(patched),
+                    None => add::document(&lookup, valid, add, op).map(patched),
                 }
             }
-            (Action::Update(update), Some(_)) => update::document(&lookup, update, op, format).map(patched),
+            (Action::Update(update), Some(_)) => {
+                update::document(&lookup, valid, update, op, format).map(patched)
+            }
             (Action::Update(update), None) => match &update.create {
                 Some(start) => {
-                    update::document(&Lookup::paid(&start.document, &share.work), update, op, format).map(
-                        |merged| {
+                    update::document(&Lookup::paid(&start.document, &share.work), None, update, op, format)
+                        .map(|merged| {
                             let expires_ms =
                                 update.create_ttl_ms.map(|ttl_ms| self.header.time_ms.saturating_add(ttl_ms));
                             (
                                 OpStatus::Created,
                                 Some(Record { flags: merged.flags, version, expires_ms, body: merged.body }),
                             )
-                        },
-                    )
+                        })
                 }
                 None => Err(status(OpStatus::NotFound)),
             },
@@ -208,8 +212,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
             self.record_change(slot, &Change { kind, key: &key, old, new, restored });
         }
         let changed_before = self.overlay.changed_bytes;
-        let is_large = rewrites && record.as_ref().is_some_and(|new| new.body.len() > COPIED_BYTES_MAX);
-        let shared_key = is_large.then(|| key.clone());
+        let is_large = record.as_ref().is_some_and(|new| new.body.len() > COPIED_BYTES_MAX);
+        let shared_key = (is_large && op.shows_edited_document()).then(|| key.clone());
         self.replace_checked(key, old.as_ref(), record.as_ref())?;
         *touched_bytes += self.overlay.changed_bytes - changed_before;
         if filter.is_some() {
@@ -354,9 +358,7 @@ fn unmet<'a>(
 
 /// Adds the document to the reply of an operation that shows it.
 fn with_document(mut reply: wire::OpReply, op: &wire::Op, record: Option<&Record>) -> wire::OpReply {
-    let shows =
-        op.has_return() || matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
-    if let Some(record) = record.filter(|_| shows) {
+    if let Some(record) = record.filter(|_| op.has_return() || op.shows_edited_document()) {
         (reply.document, reply.flags, reply.returned) = (record.body.clone(), record.flags, op.has_return());
     }
     reply

@@ -14,7 +14,7 @@ use borough_query::index::row::Source;
 use borough_query::language::path::{self, Found, Lookup, is_extended};
 
 use super::add;
-use super::merge::{self, Edits, Forms, MergeError, Merged};
+use super::merge::{self, Edits, Forms, MergeError, Merged, Valid};
 use crate::status;
 
 /// Whether the document of `op` matches `condition`. The error explains a path that lacks its leading dot.
@@ -45,6 +45,7 @@ pub(crate) fn misread<'p>(
 #[expect(clippy::result_large_err, reason = "either way, the result becomes a reply of that size")]
 pub(crate) fn document(
     before: &Lookup<'_, '_>,
+    valid: Option<Valid>,
     update: &wire::Update,
     op: &wire::Op,
     format: u32,
@@ -73,10 +74,11 @@ pub(crate) fn document(
         }
     }
     plain.sort_by_key(|(path, _)| *path);
+    let valid = edits.keep(valid);
     let (body, patch) =
         (edits.apply(before.body()).map_err(status)?, merge::patch_of(plain).unwrap_or_default());
     let patches = [&update.merge[..], patch.as_bytes()].into_iter().filter(|patch| !patch.is_empty());
-    merge::all(&body, patches, &op.id, op.sort.as_deref()).map_err(|error| status(error.into()))
+    merge::all(&body, valid, patches, &op.id, op.sort.as_deref()).map_err(|error| status(error.into()))
 }
 
 /// The new text of an array. `None` if it is missing and stays so.

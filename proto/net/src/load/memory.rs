@@ -48,8 +48,7 @@ pub fn shown_ops(command: &wire::Command) -> impl Iterator<Item = &wire::Op> {
     let ops = || command.units.iter().flat_map(|unit| &unit.ops);
     let is_single = ops().nth(1).is_none();
     ops().filter(move |op| {
-        let edits = matches!(op.action, Some(Action::Merge(_) | Action::Add(_) | Action::Update(_)));
-        (is_single && edits) || op.has_return() || op.returns_document()
+        (is_single && op.shows_edited_document()) || op.has_return() || op.returns_document()
     })
 }
 

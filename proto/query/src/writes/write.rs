@@ -19,6 +19,7 @@ pub mod transaction;
 
 pub use self::refusal::refusal_of;
 
+use borough_proto::cluster::format::Feature;
 use borough_proto::data::document::{flags, inspect};
 use borough_proto::data::idempotency::{Key, position_of};
 use borough_proto::limits::{ID_BYTES_MAX, SORT_BYTES_MAX};
@@ -159,6 +160,16 @@ impl Write {
             expires_ms: None,
             options,
         })
+    }
+}
+
+/// Tells the shard that the caller gets no document. It then keeps none for retries, and from format 8 on sends none.
+pub fn omit_documents(map: &ClusterMap, unit: &mut wire::Unit) {
+    unit.idempotency.iter_mut().for_each(|key| key.omit_documents = true);
+    if map.has(Feature::MinimalEdits) {
+        for op in unit.ops.iter_mut().filter(|op| op.shows_edited_document()) {
+            op.options.get_or_insert_default().omits_document = true;
+        }
     }
 }
 

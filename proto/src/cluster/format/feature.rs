@@ -35,6 +35,8 @@ pub enum Feature {
     SeparateIntents,
     /// A unit can have a filter, which apply tests on the documents that have changed since they were found.
     WritesByFilter,
+    /// An edit can leave its document out of the reply, and validates only the bytes that it adds.
+    MinimalEdits,
 
     // Retries
     /// An idempotency key records its caller and its collections, and is kept for a guaranteed time.
@@ -43,6 +45,8 @@ pub enum Feature {
     CompactSessions,
     /// An idempotency key lists the collections that it wrote to, so that a restore can undo it with them.
     UndoneKeys,
+    /// A write that claims its key stores one record, and a key that starts with the time needs no age entry.
+    CompactKeys,
 
     // Collections and indexes
     /// A collection can be told from an earlier one of the same name.
@@ -286,6 +290,8 @@ impl Feature {
             | Self::SharedReferrers
             | Self::SeparateIntents
             | Self::WritesByFilter
+            | Self::MinimalEdits
+            | Self::CompactKeys
             | Self::RuleChanges
             | Self::CatalogBatches
             | Self::CollectionNullRows => V8,

@@ -19,6 +19,7 @@ use super::{Planner, reader};
 use crate::api::call::Call;
 use crate::api::read::expand::{self, put_expanded};
 use crate::http::answer::{Items, json, put_etag_json, put_json};
+use crate::http::headers::preferences;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -33,9 +34,8 @@ pub async fn query(
     partition: Option<&str>,
 ) -> Result<Response, Refusal> {
     let mut request: QueryRequest = read_body(call, body).await?;
-    let preferences = call.head.headers.get_all("prefer").into_iter().filter_map(|value| value.to_str().ok());
-    for preference in preferences.flat_map(|list| list.split(',')) {
-        match preference.trim() {
+    for preference in preferences(&call.head.headers) {
+        match preference {
             "any-order" => request.any_order = true,
             "deletion" => request.deletes = true,
             "handling=strict" => request.strict = request.strict.or(Some(true)),

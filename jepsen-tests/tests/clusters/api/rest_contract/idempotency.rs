@@ -22,6 +22,7 @@ pub async fn run(cases: &mut Cases, http: &Http) {
     cases.run("where the path names the target, another path is another use", by_path(http)).await;
     cases.run("a keyed post makes one UUIDv7, however often it is sent at once", one_id(http)).await;
     cases.run("requests with random keys are replayed", random(http)).await;
+    cases.run("a write that prefers a minimal response returns and keeps no document", minimal(http)).await;
     cases.run("keys are apart, by document too", apart(http)).await;
     cases.run("the same key sent many times at once is applied once", at_once(http)).await;
 }
@@ -272,6 +273,50 @@ async fn random(http: &Http) -> anyhow::Result<()> {
     let ops: Vec<_> = ids().map(|id| json!({"collection": "users", "id": id, "add": {"n": 1}})).collect();
     check_eq!(twice(post("4", "/v1:transact", json!({"ops": ops}))).await?.status, 200);
     check_eq!(http.document("/v1/users/idem-random-7").await?, Some(json!({"id": "idem-random-7", "n": 1})));
+    Ok(())
+}
+
+async fn minimal(http: &Http) -> anyhow::Result<()> {
+    let path = "/v1/users/idem-minimal";
+    let (add, update) = (format!("{path}:add"), format!("{path}:update"));
+    let write = |number: usize| match number {
+        0 => http.post("/v1/users", &json!({})),
+        1 => http.put(path, &json!({"n": 1})),
+        2 => http.patch(path, &json!({"m": 1})),
+        3 => http.post(&add, &json!({"add": {"n": 1}})),
+        _ => http.post(&update, &json!({"add": {"n": 1}})),
+    };
+    let spellings = [
+        "return=minimal",
+        "wait=5, return=minimal",
+        "Return = \"minimal\"",
+        "return=minimal; a=b",
+        "return=minimal",
+    ];
+    for (number, prefer) in spellings.into_iter().enumerate() {
+        let (key, is_put) = (format!("{RANDOM_PREFIX}minimal-{number}"), number < 2);
+        let send = || write(number).key(&key).header("prefer", prefer).expect(if is_put { 201 } else { 200 });
+        let first = send().await?;
+        check_eq!((first.body.len(), first.header("preference-applied")), (0, Some("return=minimal")));
+        check_eq!(first.header("location").is_some(), number == 0);
+        same(&first, &send().await?)?;
+        // A put's document comes from the request.
+        let full = write(number).key(&key).expect(first.status).await?;
+        check_eq!((full.etag()?, full.body.is_empty()), (first.etag()?, !is_put));
+        check_eq!(full.header("borough-body"), (!is_put).then_some("dropped"));
+    }
+    check_eq!(http.document(path).await?, Some(json!({"id": "idem-minimal", "n": 3, "m": 1})));
+    let dot = json!({"id": "..", "sort": "idem-minimal"});
+    check_eq!(
+        http.post("/v1/keyed", &dot).header("prefer", "return=minimal").expect(201).await?.json()?,
+        dot
+    );
+    let shown = write(2).header("prefer", "return=representation, return=minimal").expect(200).await?;
+    ensure!(!shown.body.is_empty() && shown.header("preference-applied").is_none(), "{shown}");
+    http.patch("/v1/users/idem-minimal-none", &json!({}))
+        .header("prefer", "return=minimal")
+        .refused(P::DocumentNotFound)
+        .await?;
     Ok(())
 }
 

@@ -7,8 +7,12 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use borough_proto::data::document::inspect_unbounded;
 use borough_proto::wire::OpStatus;
 use borough_query::language::path::{Lookup, Reached, Step, steps};
+use serde_json::value::RawValue;
+
+use super::Valid;
 
 /// A new value, with the names of the objects that must be made around it, innermost first.
 type Nested<'p> = (Vec<Cow<'p, str>>, String);
@@ -18,12 +22,15 @@ type Nested<'p> = (Vec<Cow<'p, str>>, String);
 pub(crate) struct Edits<'p> {
     /// By the start and the end of the bytes that they replace. New members replace none, before the closing brace.
     places: BTreeMap<(usize, usize), Vec<Nested<'p>>>,
+    /// Whether a value may be malformed, lie too deep or change the document's key.
+    is_doubtful: bool,
 }
 
 impl<'p> Edits<'p> {
     /// Missing and null parents become objects, but no element is ever added.
     pub fn set(&mut self, document: &Lookup<'_, '_>, path: &'p str, value: String) -> Result<(), OpStatus> {
         let steps = steps(path);
+        self.is_doubtful |= !is_harmless(&steps, &value);
         let Reached { json, start, taken } = document.reach(path, &steps).ok_or(OpStatus::TooMuchWork)?;
         let names = names(steps.into_iter().skip(taken)).ok_or(OpStatus::NoSuchPlace)?;
         let end = start + json.len();
@@ -35,6 +42,11 @@ impl<'p> Edits<'p> {
         };
         self.places.entry(place).or_default().push((names, value));
         Ok(())
+    }
+
+    /// What is known about the result of [`Self::apply`], given what is known about the document.
+    pub fn keep(&self, valid: Option<Valid>) -> Option<Valid> {
+        valid.filter(|_| !self.is_doubtful)
     }
 
     /// The caller validates the result.
@@ -58,6 +70,15 @@ impl<'p> Edits<'p> {
         out.extend_from_slice(document.get(copied..).unwrap_or_default());
         Ok(out.into())
     }
+}
+
+/// Whether any valid document stays so, with the same key, when it gets `value` at `steps`.
+fn is_harmless(steps: &[Step<'_>], value: &str) -> bool {
+    let [Step::Member(name), inner @ ..] = steps else { return false };
+    let as_deep = format!(r#"{{"":{}{value}{}}}"#, "[".repeat(inner.len()), "]".repeat(inner.len()));
+    !["id", "sort"].contains(&&**name)
+        && serde_json::from_str::<&RawValue>(value).is_ok()
+        && inspect_unbounded(as_deep.as_bytes()).is_ok()
 }
 
 /// A merge patch that sets each plain path to its value, in this order. No path may lie inside another.

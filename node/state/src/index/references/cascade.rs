@@ -66,7 +66,7 @@ pub(super) fn without_target(
 ) -> Result<Merged, OpStatus> {
     let (id, sort) = keys::parse_document_key(target).unwrap_or_default();
     if let Some(edited) = document_without(info, body, sort.unwrap_or(id)) {
-        return Ok(merge::all(&edited, None::<&[u8]>, &op.id, op.sort.as_deref())?);
+        return Ok(merge::all(&edited, None, None::<&[u8]>, &op.id, op.sort.as_deref())?);
     }
     let work = Work::unlimited();
     let path = info.reference_path();
@@ -79,7 +79,7 @@ pub(super) fn without_target(
         edits.set(&lookup, path, array.unwrap_or_else(|| "null".to_owned()))?;
     }
     let edited = edits.apply(body)?;
-    Ok(merge::all(&edited, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref())?)
+    Ok(merge::all(&edited, None, patch.as_deref().map(str::as_bytes), &op.id, op.sort.as_deref())?)
 }
 
 /// The reference with the largest of the `parts`, or 0.

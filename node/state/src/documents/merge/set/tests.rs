@@ -1,14 +1,16 @@
 //! Edits and adds give the bytes and the refusals of release 0.4, which changed one field after another (I5).
 
+use borough_proto::cluster::format::CURRENT;
+use borough_proto::data::document::{flags, inspect};
 use borough_proto::data::work::Work;
-use borough_proto::limits::DOCUMENT_BYTES_MAX;
+use borough_proto::limits::{DOCUMENT_BYTES_MAX, DOCUMENT_DEPTH_MAX};
 use borough_proto::wire;
 use borough_query::language::path::{find, is_extended};
 use proptest::prelude::*;
 
 use super::*;
-use crate::documents::add;
 use crate::documents::merge::{self, Cursor, text, unescaped};
+use crate::documents::{add, update};
 use crate::tests;
 
 /// `document` with `value` at `path`. Missing and null parents become objects, but no element is ever added. The caller
@@ -74,9 +76,9 @@ fn member(name: &str, value: &str) -> String {
 fn add_one(document: &[u8], field: &wire::AddField) -> Result<Vec<u8>, OpStatus> {
     let sum = add::sum(find(document, &field.path), field)?.to_string();
     let merged = if is_extended(&field.path) {
-        merge::all(&set(document, &field.path, &sum)?, None, "1", None)
+        merge::all(&set(document, &field.path, &sum)?, None, None, "1", None)
     } else {
-        merge::document(document, nested(&steps(&field.path), &sum)?.as_bytes(), "1", None)
+        merge::all(document, None, [nested(&steps(&field.path), &sum)?.as_bytes()], "1", None)
     };
     Ok(merged?.body.to_vec())
 }
@@ -89,7 +91,8 @@ fn assert_adds_agree(body: &str, paths: &[String]) {
         (0..).zip(&add.fields).try_fold(body.as_bytes().to_vec(), |document, (position, field)| {
             add_one(&document, field).map_err(|why| (position, why))
         });
-    let result = add::document(&Lookup::new(body.as_bytes(), &Work::unlimited()), &add, &tests::check("1"));
+    let result =
+        add::document(&Lookup::new(body.as_bytes(), &Work::unlimited()), None, &add, &tests::check("1"));
     let result = result.map(|merged| merged.body.to_vec()).map_err(|reply| (reply.field, reply.status()));
     assert!(result == expected, "{paths:?}");
 }
@@ -129,6 +132,27 @@ proptest! {
         }
         let edited = edits.apply(body.as_bytes()).unwrap();
         prop_assert_eq!(text(&edited), text(&expected));
+    }
+
+    #[test]
+    fn an_edit_of_a_valid_document_needs_no_full_validation(
+        body in document(),
+        paths in paths(),
+        value in r#"1|"1"|null|\{"id":1\}|1e999|1\],\[2|"\\ud800""#,
+        depth in prop_oneof![Just(0), DOCUMENT_DEPTH_MAX - 5..=DOCUMENT_DEPTH_MAX],
+        patch in prop_oneof![document(), r#"\{"(id|sort)":(1|2|null)\}"#.prop_map(String::from)],
+        sort in prop::option::of(Just("s")),
+    ) {
+        let value = format!("{}{value}{}", "[".repeat(depth), "]".repeat(depth));
+        let set = vec![wire::SetField { path: paths[0].clone(), value }];
+        let changes = wire::Update { set, merge: patch.into(), ..Default::default() };
+        let op = wire::Op { sort: sort.map(str::to_owned), ..tests::check("1") };
+        let flags = flags(&inspect(body.as_bytes()).unwrap(), "1", sort).unwrap();
+        let [trusted, validated] = [Some(Valid { flags }), None].map(|valid| {
+            let work = Work::unlimited();
+            update::document(&Lookup::new(body.as_bytes(), &work), valid, &changes, &op, CURRENT).map_err(Box::new)
+        });
+        prop_assert_eq!(trusted, validated);
     }
 
     #[test]
