@@ -342,7 +342,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             reply.note = idempotency.note.clone().filter(|_| !idempotency.with_claim);
             self.store_outcome(number, unit, idempotency, &reply)?;
             self.record_idempotency(unit)?;
-            if idempotency.with_claim {
+            if idempotency.with_claim && !self.joins_claim(idempotency) {
                 self.store_claim(number, idempotency)?;
             }
         }

@@ -29,6 +29,7 @@ use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::{KeyRange, StoreError};
 
 use crate::apply::{Apply, bytes_u64};
+use crate::dedup::claims;
 use crate::documents::record::{CLAIM, Record};
 use crate::revive::Shift;
 use crate::{View, damaged, keys};
@@ -178,18 +179,21 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(super) fn record_idempotency(&mut self, unit: &wire::Unit) -> Result<(), StoreError> {
         let (Some(_), Some(idempotency)) = (self.shard.rules.all, &unit.idempotency) else { return Ok(()) };
         let key = keys::idempotency(&idempotency.key, idempotency.position);
-        let position = self.position();
-        let record = ChangeRecord {
-            position,
-            stamp_ms: self.header.time_ms,
-            kind: ChangeKind::Key.into(),
-            id: unit.ops.first().map(|op| op.id.clone()).unwrap_or_default(),
-            after: self.overlay.get(&key)?,
-            unit: position,
-            key,
-            ..Default::default()
-        };
-        self.store_change(&record);
+        let (outcome, claim) = claims::separate(&key, self.overlay.get(&key)?.unwrap_or_default());
+        let (position, id) = (self.position(), unit.ops.first().map(|op| op.id.clone()).unwrap_or_default());
+        let claim = claim.map(|(key, value)| (idempotency.key.clone(), key, value));
+        for (id, key, value) in [(id, key, outcome)].into_iter().chain(claim) {
+            self.store_change(&ChangeRecord {
+                position,
+                stamp_ms: self.header.time_ms,
+                kind: ChangeKind::Key.into(),
+                id,
+                after: Some(value),
+                unit: position,
+                key,
+                ..Default::default()
+            });
+        }
         Ok(())
     }
 

@@ -5,7 +5,10 @@
 //! are found without reading the others. Records of format 3 also count towards their caller's share. Those with a
 //! document are in a second index, so that the document can be dropped before the record.
 
+pub(crate) mod claims;
 pub(crate) mod erase;
+pub(crate) mod periods;
+pub(crate) mod recent;
 mod restored;
 pub mod retention;
 pub(crate) mod sessions;
@@ -15,16 +18,17 @@ mod tests;
 use borough_node_storage::store::StoreError;
 use borough_proto::cluster::format::Feature;
 use borough_proto::cluster::key::hash_id;
-use borough_proto::data::idempotency::{self, CLAIM};
+use borough_proto::data::idempotency::CLAIM;
 use borough_proto::text::age::is_future;
 use borough_proto::wire::{self, OpStatus};
 use borough_query::writes::write::status::{COLLECTION_RECREATED, UNDONE_IN_PART};
 use bytes::Bytes;
 use prost::Message;
 
+use self::periods::{Period, is_period};
 use self::restored::Undone;
 use super::apply::{Apply, bytes_u64, subtract};
-use super::{UNITS_MAX, View, damaged, keys, status};
+use super::{View, damaged, keys, status};
 use crate::revive::Shift;
 
 /// The value stored under an idempotency key.
@@ -62,6 +66,12 @@ struct KeyRecord {
     /// Only without `collections`: the restored collections whose backups had the record. Format 8.
     #[prost(message, repeated, tag = "2150")]
     restored_in: Vec<wire::IdRange>,
+    /// It has no entry of its own in the age index, see [`periods`]. Format 8.
+    #[prost(bool, tag = "10")]
+    in_period: bool,
+    /// The note of the key's claim, if this record holds that too, see [`claims`]. Format 8.
+    #[prost(bytes = "bytes", optional, tag = "11")]
+    claim_note: Option<Bytes>,
 }
 
 /// What a shard knows of a unit's key.
@@ -80,6 +90,12 @@ impl KeyRecord {
 
     fn age(&self) -> Bytes {
         keys::idempotency_age(self.stamp_ms, self.index, self.unit)
+    }
+
+    /// Its size as `key` and `value`, with its own entry in the age index, which holds the key too.
+    fn stored_bytes(&self, key: &[u8], value: &[u8]) -> u64 {
+        let entry_bytes = if self.in_period { 0 } else { keys::IDEMPOTENCY_AGE_BYTES + key.len() };
+        bytes_u64(key.len() + value.len() + entry_bytes)
     }
 
     /// A recreated collection always has an incarnation. One that was restored from an older backup has none.
@@ -101,28 +117,36 @@ pub(super) fn hash_of(value: &Bytes) -> Option<u64> {
     KeyRecord::decode(value.clone()).ok()?.hash
 }
 
-/// Where the records lie that make a use of `key` a repeat. An earlier claim does, wherever its document went.
-fn record_keys(key: &wire::Idempotency) -> impl Iterator<Item = Bytes> {
-    let positions = key.with_claim.then_some(CLAIM).into_iter().chain([key.position]);
-    positions.map(|position| keys::idempotency(&key.key, position))
-}
-
-/// The first of those records.
-fn find_record(
-    key: &wire::Idempotency,
-    get: impl Fn(&[u8]) -> Result<Option<Bytes>, StoreError>,
-) -> Result<Option<Bytes>, StoreError> {
-    record_keys(key).find_map(|key| get(&key).transpose()).transpose()
+/// The positions of the records that can make a use of `key` a repeat. An earlier claim does, wherever its document went.
+/// The claim of a generated id may be part of the record of its write.
+pub(crate) fn positions(key: &wire::Idempotency) -> impl Iterator<Item = u32> {
+    let write = (key.position == CLAIM && key.note.is_some()).then_some(0);
+    key.with_claim.then_some(CLAIM).into_iter().chain([key.position]).chain(write)
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {
+    /// The record at one of the [`positions`] of `key`, with its key, if it concerns this use.
+    fn record_at(
+        &mut self,
+        key: &wire::Idempotency,
+        position: u32,
+    ) -> Result<Option<(Bytes, KeyRecord)>, StoreError> {
+        let record_key = keys::idempotency(&key.key, position);
+        if self.is_new_key(&record_key)? {
+            return Ok(None);
+        }
+        let record = self.overlay.get(&record_key)?.map(KeyRecord::read).transpose()?;
+        let wants_claim = key.position == CLAIM && position != CLAIM;
+        Ok(record
+            .filter(|record| !wants_claim || record.claim_note.is_some())
+            .map(|record| (record_key, record)))
+    }
+
     /// Whether the key of a unit of `ops` operations was used before.
-    pub(super) fn look_up_key(&self, key: &wire::Idempotency, ops: usize) -> Result<KeyUse, StoreError> {
+    pub(super) fn look_up_key(&mut self, key: &wire::Idempotency, ops: usize) -> Result<KeyUse, StoreError> {
         let mut found = KeyUse::First;
-        for record_key in record_keys(key) {
-            let Some(record) = self.overlay.get(&record_key)?.map(KeyRecord::read).transpose()? else {
-                continue;
-            };
+        for position in positions(key) {
+            let Some((_, record)) = self.record_at(key, position)? else { continue };
             let field = match self.undone(&record, key) {
                 Undone::Wholly => {
                     found = KeyUse::Undone;
@@ -132,10 +156,11 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 _ if record.is_of_other_collections(key) => COLLECTION_RECREATED,
                 Undone::InPart => UNDONE_IN_PART,
                 Undone::Not => {
-                    return Ok(KeyUse::Repeat(wire::UnitReply {
-                        replayed: true,
-                        ..record.reply.unwrap_or_default()
-                    }));
+                    let first = match record.claim_note.filter(|_| key.with_claim || key.position == CLAIM) {
+                        Some(note) => claims::reply(Some(note)),
+                        None => record.reply.unwrap_or_default(),
+                    };
+                    return Ok(KeyUse::Repeat(wire::UnitReply { replayed: true, ..first }));
                 }
             };
             let refusal = wire::OpReply { field, ..status(OpStatus::KeyReused) };
@@ -146,8 +171,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Removes the records of a key that is [`KeyUse::Undone`].
     pub(super) fn forget_key(&mut self, key: &wire::Idempotency) -> Result<(), StoreError> {
-        for record_key in record_keys(key) {
-            if let Some(record) = self.overlay.get(&record_key)?.map(KeyRecord::read).transpose()? {
+        for position in positions(key) {
+            if let Some((record_key, record)) = self.record_at(key, position)? {
                 self.remove_key(record.age(), record_key)?;
             }
         }
@@ -170,6 +195,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             fingerprint: idempotency.fingerprint,
             reply: Some(wire::UnitReply { step: None, ..reply.clone() }),
             collections: self.written_collections(idempotency),
+            claim_note: idempotency.note.clone().filter(|_| self.joins_claim(idempotency)),
             ..Default::default()
         };
         record.reply.iter_mut().for_each(wire::UnitReply::omit_culprits);
@@ -182,23 +208,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 ops.filter(|op| !op.returned).for_each(|op| op.document = Bytes::new());
             }
         }
-        self.store_key(keys::idempotency(&idempotency.key, idempotency.position), &record)
-    }
-
-    /// Stores what a claim in an entry of its own would, for the `number`th unit. Repeats, splits and backups then need
-    /// not know the difference.
-    pub(super) fn store_claim(&mut self, number: usize, key: &wire::Idempotency) -> Result<(), StoreError> {
-        let key = wire::Idempotency { position: CLAIM, ..key.clone() };
-        let (ops, note) = (vec![status(OpStatus::Checked)], key.note.clone());
-        let unit = idempotency::claim(0, key.clone());
-        // No unit has this number, so the record has a place of its own in the age index.
-        self.store_outcome(
-            UNITS_MAX + number,
-            &unit,
-            &key,
-            &wire::UnitReply { ops, note, ..Default::default() },
-        )?;
-        self.record_idempotency(&unit)
+        self.store_key(keys::idempotency(&idempotency.key, idempotency.position), record)
     }
 
     /// Installs a copied record, the `number`th of this entry, unless the key has a newer one. It comes from a backup's
@@ -210,7 +220,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         value: Bytes,
         batch: Option<&wire::Install>,
     ) -> Result<(), StoreError> {
-        let mut record = KeyRecord { index: self.entry.index, unit: number, ..KeyRecord::read(value)? };
+        let mut record =
+            KeyRecord { index: self.entry.index, unit: number, claim_note: None, ..KeyRecord::read(value)? };
         if let Some(batch) = batch {
             if !self.adopt_key(&mut record, batch) {
                 return Ok(());
@@ -252,7 +263,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             Some(old) => drop(self.remove_key(old.age(), key.clone())?),
             None => {}
         }
-        self.store_key(key, &record)
+        self.store_key(key, record)
     }
 
     /// Drops the documents of a copied record that its source may have lost, because no erasure there can find them
@@ -265,13 +276,17 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let Some(old) = old.filter(|old| old.body_bytes() > 0) else { return Ok(()) };
         let mut record = self.remove_key(old.age(), key.clone())?;
         record.drop_body();
-        self.store_key(key, &record)
+        self.store_key(key, record)
     }
 
     /// Gives the record that the entry `age` points to the shard's time. Returns its size.
     pub(super) fn restamp_key(&mut self, age: Bytes, key: Bytes) -> Result<usize, StoreError> {
+        if is_period(&age) {
+            return Ok(0);
+        }
         let record = KeyRecord { stamp_ms: self.header.time_ms, ..self.remove_key(age, key.clone())? };
-        self.store_key(key, &record).map(|()| record.encoded_len())
+        let bytes = record.encoded_len();
+        self.store_key(key, record).map(|()| bytes)
     }
 
     /// Shifts the versions in a stored response, except those of the operations that were `elsewhere`.
@@ -288,24 +303,38 @@ impl<V: View + ?Sized> Apply<'_, V> {
                 op.version = shift.of(op.version);
             }
         }
-        self.store_key(key, &record)
+        self.store_key(key, record)
     }
 
-    fn store_key(&mut self, key: Bytes, record: &KeyRecord) -> Result<(), StoreError> {
-        let (age, value) = (record.age(), Bytes::from(record.encode_to_vec()));
-        self.count_key(record, record_bytes(&age, &key, &value), true)?;
-        self.raise_erasure_bounds(record);
-        self.overlay.put(age, key.clone());
+    fn store_key(&mut self, key: Bytes, mut record: KeyRecord) -> Result<(), StoreError> {
+        let period = Period::of(&key);
+        period.into_iter().for_each(|period| self.shard.recent_keys.add(period, &key));
+        // Sweeps and erasures find a record's documents through its own entry.
+        let joined = period.filter(|period| {
+            self.header.has(Feature::CompactKeys)
+                && period.is_near(record.stamp_ms)
+                && record.body_bytes() == 0
+        });
+        record.in_period = joined.is_some();
+        let value = Bytes::from(record.encode_to_vec());
+        self.count_key(&record, record.stored_bytes(&key, &value), true)?;
+        self.raise_erasure_bounds(&record);
+        match joined {
+            Some(period) => self.overlay.put(period.entry(), period.prefix(&key)),
+            None => self.overlay.put(record.age(), key.clone()),
+        }
         self.overlay.put(key, value);
         Ok(())
     }
 
-    /// Drops and returns the record that the entry `age` of the age index points to.
+    /// Drops and returns the record that the entry `age` of the age index points to. The entry of a period stays.
     fn remove_key(&mut self, age: Bytes, key: Bytes) -> Result<KeyRecord, StoreError> {
         let value = self.overlay.get(&key)?.unwrap_or_default();
         let record = KeyRecord::read(value.clone())?;
-        self.count_key(&record, record_bytes(&age, &key, &value), false)?;
-        self.overlay.remove(age);
+        self.count_key(&record, record.stored_bytes(&key, &value), false)?;
+        if !record.in_period {
+            self.overlay.remove(age);
+        }
         self.overlay.remove(key);
         Ok(record)
     }
@@ -336,11 +365,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
 /// The value of a caller's counter.
 fn usage(counter: Option<Bytes>) -> u64 {
     counter.as_deref().and_then(keys::parse_number).unwrap_or(0)
-}
-
-/// The stored size of a record. Its key counts twice, because the age index holds it too.
-fn record_bytes(age: &Bytes, key: &Bytes, value: &Bytes) -> u64 {
-    bytes_u64(age.len() + 2 * key.len() + value.len())
 }
 
 pub(super) fn replace_future_stamp(copy: &mut wire::IdempotencyRecord, now_ms: u64) {

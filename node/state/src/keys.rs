@@ -48,6 +48,8 @@ pub(super) const HEADER: [u8; 1] = *b"m";
 pub(super) const SCOPE_BYTES: usize = 1 + 4;
 /// Prefix, collection, hash and length before the id of a document key.
 pub(super) const BEFORE_ID: usize = 1 + 4 + 8 + 2;
+/// Length of an [`idempotency_age`] key.
+pub(super) const IDEMPOTENCY_AGE_BYTES: usize = 1 + 8 + 8 + 4;
 
 /// Whether the record under `key` serves deduplication: it belongs to an idempotency key or a session.
 pub fn is_memory_of_requests(key: &[u8]) -> bool {
@@ -196,9 +198,15 @@ pub fn idempotency(key: &str, position: u32) -> Bytes {
     bytes.freeze()
 }
 
+/// The caller's key in the key of its record, or `None` for any other key.
+pub(super) fn parse_idempotency(key: &[u8]) -> Option<&str> {
+    let (text, _) = key.strip_prefix(&[IDEMPOTENCY])?.split_last_chunk::<4>()?;
+    std::str::from_utf8(text).ok()
+}
+
 /// Entry of the age index of idempotency records. (index, unit) makes it unique.
 pub(super) fn idempotency_age(stamp_ms: u64, index: u64, unit: u32) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(21);
+    let mut bytes = BytesMut::with_capacity(IDEMPOTENCY_AGE_BYTES);
     bytes.put_u8(IDEMPOTENCY_AGE);
     bytes.put_u64(stamp_ms);
     bytes.put_u64(index);

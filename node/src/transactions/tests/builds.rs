@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use borough_node_storage::fault::defect::{Defect, PLANTED};
 use borough_proto::cluster::format;
 use borough_proto::wire::{self, OpStatus};
 use borough_query::index::row::{claim_owner, claims_of};
@@ -171,5 +172,22 @@ async fn a_batch_with_claims_in_its_own_shard_keeps_its_order_with_or_without_tr
         assert_eq!(write(&[("c", 3), ("d", 3), ("e", 1), ("f", 4)]).await, [Created, Taken, Taken, Created]);
         assert_eq!(write(&[("a", 5), ("g", 1), ("h", 1), ("i", 5)]).await, [Replaced, Created, Taken, Taken]);
         invariants::replicas(&cluster).unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn apply_gives_a_value_of_its_own_shard_to_one_owner() {
+    for (defect, status) in [(None, OpStatus::Taken), (Some(Defect::OwnClaimUnchecked), OpStatus::Created)] {
+        let cluster = Cluster::new(0);
+        define(&cluster, wire::IndexInfo { partition_scope: true, ..email_index() }, format::CURRENT).await;
+        let write = async |sort: &str| {
+            let item = wire::Op { sort: Some(sort.to_owned()), ..user(&id(&cluster, 0), 1) };
+            let (reply, _) = cluster.write(command(0, vec![unit(vec![item])]), in_ms(1000)).await.unwrap();
+            reply.units[0].ops[0].status()
+        };
+        PLANTED.set(defect);
+        let statuses = [write("a").await, write("b").await];
+        PLANTED.set(None);
+        assert_eq!(statuses, [OpStatus::Created, status]);
     }
 }

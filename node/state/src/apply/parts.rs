@@ -13,6 +13,7 @@ use bytes::Bytes;
 use super::budget::WorkBudget;
 use super::plan::Plan;
 use crate::changes::Rules;
+use crate::dedup::recent::RecentKeys;
 use crate::dedup::sessions::Sessions;
 use crate::documents::quota::UnitGrowth;
 use crate::documents::size::{PARTITIONS_STEP_BYTES, Sizes};
@@ -32,11 +33,12 @@ pub(crate) struct ShardState {
     pub transactions: Table,
     pub queues: Arc<Queues>,
     pub sessions: Sessions,
+    pub recent_keys: RecentKeys,
     pub windows: Windows,
 }
 
 impl ShardState {
-    /// Reads everything except sessions and windows, which are read when they are used.
+    /// Reads everything except sessions, recent keys and windows, which are read when they are used.
     pub fn load<V: View + ?Sized>(&mut self, view: &V, header: &Header) -> Result<(), StoreError> {
         self.rules = Rules::load(view, header)?;
         self.sizes = Sizes::load(view, header)?;

@@ -8,9 +8,10 @@ use borough_query::index::row::{Source, claims_of};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::dedup::positions;
 use crate::documents::operation::is_well_formed;
 use crate::index::Indexes;
-use crate::{CLAIM, keys};
+use crate::keys;
 
 /// The fields of a [`wire::Command`] that name keys.
 #[derive(Message)]
@@ -44,8 +45,7 @@ pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
     let mut found = Vec::new();
     for unit in &command.units {
         if let Some(key) = &unit.idempotency {
-            let positions = key.with_claim.then_some(CLAIM).into_iter().chain([key.position]);
-            found.extend(positions.map(|position| keys::idempotency(&key.key, position)));
+            found.extend(positions(key).map(|position| keys::idempotency(&key.key, position)));
         }
         let mut targets = BTreeSet::new();
         for op in unit.ops.iter().filter_map(|op| wire::Op::decode(op.clone()).ok()) {
@@ -74,6 +74,8 @@ pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
 
 #[cfg(test)]
 mod tests {
+    use borough_proto::data::idempotency::CLAIM;
+
     use super::*;
     use crate::tests::{command, delete, put, unit};
 

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::KeyRecord;
+use super::periods::is_period;
 use crate::maintenance::erase::ErasureTarget;
 use crate::{Apply, View, keys};
 
@@ -63,6 +64,10 @@ impl<V: View + ?Sized> Apply<'_, V> {
         target: &ErasureTarget,
         index_key: &[u8],
     ) -> Result<usize, StoreError> {
+        if is_period(index_key) {
+            // Its records have no documents.
+            return Ok(0);
+        }
         // The keys of both indexes differ only in their prefix, and only the age index has the record's key.
         let age_key = keys::with_prefix(keys::IDEMPOTENCY_AGE, index_key);
         let Some(key) = self.overlay.get(&age_key)? else { return Ok(0) };
@@ -73,7 +78,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         if changed {
             // Removing the old record first keeps the counters and the index of bodies right.
             self.remove_key(age_key, key.clone())?;
-            self.store_key(key.clone(), &record)?;
+            self.store_key(key.clone(), record.clone())?;
             self.record_redacted_key(key, record);
         }
         Ok(read_bytes)
@@ -107,6 +112,6 @@ impl<V: View + ?Sized> Apply<'_, V> {
             op.more = false;
         }
         record.count_erasure();
-        self.store_key(key, &record)
+        self.store_key(key, record)
     }
 }

@@ -14,14 +14,15 @@ use borough_proto::cluster::format::Feature;
 use borough_proto::data::idempotency::only_delete;
 use borough_proto::{limits, wire};
 
-use super::usage;
+use super::periods::is_period;
+use super::{positions, usage};
 use crate::maintenance::expire::{SWEPT_BYTES_MAX, before};
 use crate::{Apply, Header, View, damaged, keys};
 
-/// The most records, and the most documents, that one sweep drops. All replicas must agree on it (I5).
+/// The most age entries, records of periods and documents that one sweep drops, each. All replicas must agree on it (I5).
 const KEYS_MAX: usize = 10_000;
 /// How many records a sweep reads at a time.
-const KEYS_READ: usize = 100;
+pub(super) const KEYS_READ: usize = 100;
 /// The newest documents keep this fraction of the limit while there are old records to evict, because most retries
 /// come within seconds.
 const BODIES_PARTS: u64 = 16;
@@ -113,9 +114,11 @@ impl KeyLimits {
 /// [`StoreError`] of the engine.
 pub fn exceeds_share<V: View + ?Sized>(view: &V, unit: &wire::Unit, share: u64) -> Result<bool, StoreError> {
     let Some(key) = unit.idempotency.as_ref().filter(|key| !key.only_deletes) else { return Ok(false) };
+    let mut records =
+        positions(key).filter_map(|position| view.get(&keys::idempotency(&key.key, position)).transpose());
     Ok(!only_delete(unit.ops.iter())
         && usage(view.get(&keys::idempotency_caller(key.caller))?) > share
-        && super::find_record(key, |key| view.get(key))?.is_none())
+        && records.next().transpose()?.is_none())
 }
 
 fn oldest_ms<V: View + ?Sized>(view: &V) -> Result<Option<u64>, StoreError> {
@@ -153,26 +156,42 @@ impl<V: View + ?Sized> Apply<'_, V> {
     ) -> Result<bool, StoreError> {
         // Most sweeps drop few records, so read a few at a time. Each read starts after the records already dropped.
         let (mut from, to) = keys::prefixed(&[keys::IDEMPOTENCY_AGE]);
+        let mut budget = KEYS_MAX;
         for _ in 0..KEYS_MAX / KEYS_READ {
             let oldest = self.overlay.first((from, to.clone()), KEYS_READ, |age, key| Ok((age, key)))?;
             let Some((last, _)) = oldest.last() else { return Ok(true) };
             from = Bound::Excluded(last.clone());
             for (age, key) in oldest {
-                let stamp_ms = stamp_of(&age)?;
-                if stamp_ms < before_ms {
-                    self.batch.swept.keys_aged += 1;
-                } else if self.header.idempotency_bytes > bytes_max && stamp_ms < evict_before_ms {
-                    self.batch.swept.keys_evicted += 1;
-                    if self.header.has(Feature::ProtectedKeys) {
-                        self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
-                    }
-                } else {
+                let age_ms = stamp_of(&age)?;
+                let is_due = |apply: &Self| {
+                    age_ms < before_ms
+                        || (apply.header.idempotency_bytes > bytes_max && age_ms < evict_before_ms)
+                };
+                let goes = |apply: &mut Self, stamp_ms| {
+                    is_due(apply).then(|| apply.count_dropped(stamp_ms, age_ms < before_ms)).is_some()
+                };
+                if !is_due(self) {
                     return Ok(true);
+                } else if !is_period(&age) {
+                    self.count_dropped(age_ms, age_ms < before_ms);
+                    self.remove_key(age, key)?;
+                } else if !self.drop_period(age, key, &mut budget, goes)? {
+                    return Ok(budget > 0);
                 }
-                self.remove_key(age, key)?;
             }
         }
         Ok(false)
+    }
+
+    fn count_dropped(&mut self, stamp_ms: u64, is_old: bool) {
+        if is_old {
+            self.batch.swept.keys_aged += 1;
+            return;
+        }
+        self.batch.swept.keys_evicted += 1;
+        if self.header.has(Feature::ProtectedKeys) {
+            self.header.keys_evicted_ms = self.header.keys_evicted_ms.max(stamp_ms);
+        }
     }
 
     /// Drops the oldest documents while the records have more than `bytes_max` and the documents more than `bytes_min`.
@@ -200,7 +219,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     key.ok_or_else(|| damaged("index of idempotency bodies", &"an entry has no record"))?;
                 let mut record = self.remove_key(age, key.clone())?;
                 record.drop_body();
-                self.store_key(key, &record)?;
+                self.store_key(key, record)?;
                 self.batch.bodies_dropped += 1;
             }
         }

@@ -1,8 +1,11 @@
 //! Idempotency keys under pressure, through splits, merges and restores.
 
+mod compact;
+
 use std::collections::BTreeMap;
 
 use borough_proto::cluster::format;
+use borough_proto::data::idempotency;
 use borough_proto::wire::HashRange;
 use borough_proto::wire::reshard_task::Task;
 use proptest::prelude::*;
@@ -66,16 +69,21 @@ fn assert_exact(shard: &Shard) {
     let (mut ages, mut bodies, mut callers, mut sums) = (Vec::new(), Vec::new(), BTreeMap::new(), [0; 3]);
     for (key, value) in of(keys::IDEMPOTENCY) {
         let record = KeyRecord::read(value.clone()).unwrap();
-        let (bytes, body) = (record_bytes(&record.age(), &key, &value), record.body_bytes());
+        let (bytes, body) = (record.stored_bytes(&key, &value), record.body_bytes());
         sums = [sums[0] + 1, sums[1] + bytes, sums[2] + body];
         *callers.entry(keys::idempotency_caller(record.caller.unwrap())).or_default() += bytes - body;
         bodies.extend((body > 0).then(|| keys::with_prefix(keys::IDEMPOTENCY_BODY, &record.age())));
-        ages.push((record.age(), key));
+        if record.in_period {
+            let cursor = shard.view.get(&Period::of(&key).unwrap().entry()).unwrap();
+            assert!(cursor.is_some_and(|cursor| cursor <= key), "no sweep would reach {key:?}");
+        } else {
+            ages.push((record.age(), key));
+        }
     }
     ages.sort();
     bodies.sort();
     assert_eq!(sums, [header.idempotency_records, header.idempotency_bytes, header.idempotency_body_bytes]);
-    assert_eq!(of(keys::IDEMPOTENCY_AGE).collect::<Vec<_>>(), ages);
+    assert_eq!(of(keys::IDEMPOTENCY_AGE).filter(|(age, _)| !is_period(age)).collect::<Vec<_>>(), ages);
     assert_eq!(of(keys::IDEMPOTENCY_BODY).map(|(key, _)| key).collect::<Vec<_>>(), bodies);
     assert_eq!(
         of(keys::IDEMPOTENCY_CALLER)
@@ -181,8 +189,8 @@ fn a_restore_at_format_3_completes_the_records_of_one_below_it() {
 
 #[test]
 fn the_time_of_the_last_eviction_survives_a_split() {
-    let (shards, limits) = (vec![(HashRange::ALL, Shard::default())], KeyLimits::evicting(0));
-    let mut cluster = Cluster { shards, limits, now_ms: START_MS, counter: 0 };
+    let limits = KeyLimits::evicting(0);
+    let mut cluster = Cluster::new(format::V3, limits);
     cluster.send(keyed(0, "k", put("a", "{}")));
     sweep(cluster.shard("a"), limits, START_MS + 1);
     cluster.reshard(0..1, &[HashRange { first: 0, last: 9 }, HashRange { first: 10, last: u64::MAX }]);
@@ -228,6 +236,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 struct Cluster {
     shards: Vec<(HashRange, Shard)>,
+    format: u32,
     limits: KeyLimits,
     now_ms: u64,
     /// Numbers keys, splits and merges.
@@ -235,13 +244,27 @@ struct Cluster {
 }
 
 impl Cluster {
+    fn new(format: u32, limits: KeyLimits) -> Self {
+        Self {
+            shards: vec![(HashRange::ALL, Shard::default())],
+            format,
+            limits,
+            now_ms: START_MS,
+            counter: 0,
+        }
+    }
+
     fn shard(&mut self, id: &str) -> &mut Shard {
         &mut self.shards.iter_mut().find(|(hashes, _)| hashes.contains(hash_id(id))).unwrap().1
     }
 
     fn send(&mut self, unit: wire::Unit) -> Option<wire::UnitReply> {
-        let (limits, now_ms) = (self.limits, self.now_ms);
-        send(self.shard(&unit.ops[0].id.clone()), limits, now_ms, unit)
+        let (format, limits, now_ms) = (self.format, self.limits, self.now_ms);
+        let shard = self.shard(&unit.ops[0].id.clone());
+        if shard.header().format < format {
+            shard.apply(wire::Command { format, ..Default::default() });
+        }
+        send(shard, limits, now_ms, unit)
     }
 
     fn next(&mut self) -> u64 {
@@ -249,11 +272,26 @@ impl Cluster {
         self.counter
     }
 
+    fn split(&mut self, which: prop::sample::Index) {
+        let at = which.index(self.shards.len());
+        let HashRange { first, last } = self.shards[at].0;
+        let middle = first.midpoint(last);
+        self.reshard(at..at + 1, &[HashRange { first, last: middle }, HashRange { first: middle + 1, last }]);
+    }
+
+    fn merge(&mut self, which: prop::sample::Index) {
+        if self.shards.len() > 1 {
+            let at = which.index(self.shards.len() - 1);
+            let both = HashRange { last: self.shards[at + 1].0.last, ..self.shards[at].0 };
+            self.reshard(at..at + 2, &[both]);
+        }
+    }
+
     fn reshard(&mut self, sources: std::ops::Range<usize>, targets: &[HashRange]) {
-        let (id, at) = (self.next(), sources.start);
+        let (id, at, format) = (self.next(), sources.start, self.format);
         let task = |task| {
             let task = wire::ReshardTask { id, task: Some(task) };
-            current(wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() })
+            wire::Command { format, reshard_task: Some(Box::new(task)), ..Default::default() }
         };
         let mut sources: Vec<_> = self.shards.drain(sources).collect();
         for (_, shard) in &mut sources {
@@ -299,7 +337,7 @@ impl Cluster {
             let raise =
                 Some(Box::new(wire::Raise { fill: 1, floor, time_ms: self.now_ms, ..Default::default() }));
             let mut shard = Shard::default();
-            shard.apply(current(wire::Command { install, raise, ..Default::default() }));
+            shard.apply(wire::Command { format: self.format, install, raise, ..Default::default() });
             (HashRange { first, last }, shard)
         };
         self.shards = borough_proto::cluster::key::ranges(count).into_iter().map(restored).collect();
@@ -307,8 +345,7 @@ impl Cluster {
 }
 
 fn check(steps: Vec<Step>, limits: KeyLimits) -> Result<(), TestCaseError> {
-    let shards = vec![(HashRange::ALL, Shard::default())];
-    let mut cluster = Cluster { shards, limits, now_ms: START_MS, counter: 0 };
+    let mut cluster = Cluster::new(format::V3, limits);
     let (mut paid, mut balances) = (Vec::new(), [0; ACCOUNTS]);
     for account in (0..ACCOUNTS).map(|account| account.to_string()) {
         cluster.shard(&account).op(START_MS, put(&account, r#"{"n":0}"#));
@@ -342,22 +379,10 @@ fn check(steps: Vec<Step>, limits: KeyLimits) -> Result<(), TestCaseError> {
                 cluster.now_ms += ms;
                 paid.retain(|(at_ms, ..)| at_ms + HOUR_MS >= cluster.now_ms);
             }
-            Step::Split(which) => {
-                let at = which.index(cluster.shards.len());
-                let HashRange { first, last } = cluster.shards[at].0;
-                let middle = first.midpoint(last);
-                cluster.reshard(
-                    at..at + 1,
-                    &[HashRange { first, last: middle }, HashRange { first: middle + 1, last }],
-                );
-            }
-            Step::Merge(which) if cluster.shards.len() > 1 => {
-                let at = which.index(cluster.shards.len() - 1);
-                let both = HashRange { last: cluster.shards[at + 1].0.last, ..cluster.shards[at].0 };
-                cluster.reshard(at..at + 2, &[both]);
-            }
+            Step::Split(which) => cluster.split(which),
+            Step::Merge(which) => cluster.merge(which),
             Step::Restore(count) => cluster.restore(count),
-            Step::Retry(_) | Step::Merge(_) => {}
+            Step::Retry(_) => {}
         }
     }
     for (account, balance) in balances.iter().enumerate() {
@@ -388,37 +413,51 @@ fn with_an_explicit_limit_a_retry_can_apply_twice() {
     assert!(TestRunner::new(config).run(&steps(), |steps| check(steps, KeyLimits::evicting(ROOM))).is_err());
 }
 
-fn creation(id: &str) -> wire::Unit {
-    let mut unit = keyed(0, "k", put(id, "{}"));
+fn creation(key: &str, id: &str) -> wire::Unit {
+    let mut unit = keyed(0, key, put(id, "{}"));
     let key = unit.idempotency.as_mut().unwrap();
     (key.with_claim, key.note) = (true, Some(Bytes::from(id.to_owned())));
     unit
 }
 
+fn claim(key: &str, id: &str) -> wire::Unit {
+    idempotency::claim(1, wire::Idempotency { with_claim: false, ..creation(key, id).idempotency.unwrap() })
+}
+
 #[test]
 fn a_write_with_its_claim_equals_a_claim_and_a_write() {
-    let claim = |id| {
-        let key = creation(id).idempotency.unwrap();
-        idempotency::claim(1, wire::Idempotency { with_claim: false, ..key })
-    };
     let write = || keyed(0, "k", put("first", "{}"));
-    for first in [vec![creation("first")], vec![claim("first"), write()]] {
+    let firsts = [vec![creation("k", "first")], vec![claim("k", "first"), write()]];
+    for (first, format) in firsts.iter().flat_map(|first| [(first, format::V3), (first, format::CURRENT)]) {
         let mut shard = Shard::default();
-        let mut send = |unit| shard.apply(current(command(START_MS, vec![unit]))).units.remove(0);
-        let created = first.into_iter().map(&mut send).collect::<Vec<_>>().pop().unwrap();
+        let mut send =
+            |unit| shard.apply(wire::Command { format, ..command(START_MS, vec![unit]) }).units.remove(0);
+        let created = first.iter().cloned().map(&mut send).collect::<Vec<_>>().pop().unwrap();
         assert_eq!(created.ops[0].status(), OpStatus::Created);
-        for repeat in [creation("second"), claim("second")] {
+        for repeat in [creation("k", "second"), claim("k", "second")] {
             let reply = send(repeat);
             assert_eq!((reply.ops[0].status(), reply.note), (OpStatus::Checked, Some("first".into())));
         }
         assert_eq!(send(write()).ops, created.ops);
-        let mut other = creation("third");
-        other.idempotency.as_mut().unwrap().fingerprint = 1;
-        assert_eq!(send(other).ops[0].status(), OpStatus::KeyReused);
+        for mut other in [creation("k", "third"), claim("k", "third")] {
+            other.idempotency.as_mut().unwrap().fingerprint = 1;
+            assert_eq!(send(other).ops[0].status(), OpStatus::KeyReused);
+        }
 
         assert_eq!(shard.header().documents, 1);
-        let hash = |position| hash_of(&shard.view.get(&keys::idempotency("k", position)).unwrap().unwrap());
-        assert_eq!([hash(CLAIM), hash(0)], ["k", "first"].map(|id| Some(hash_id(id))));
+        let all = Selection {
+            collections: vec![],
+            shard: 0..=u64::MAX,
+            hashes: 0..=u64::MAX,
+            bytes_max: usize::MAX,
+        };
+        let copies =
+            all.page(&shard.view, &Bytes::new()).unwrap().0.into_iter().filter_map(|copy| copy.idempotency);
+        let copy = |position, id| (keys::idempotency("k", position), hash_id(id));
+        assert_eq!(
+            Vec::from_iter(copies.map(|copy| (copy.key, copy.first))),
+            [copy(0, "first"), copy(CLAIM, "k")]
+        );
         assert_exact(&shard);
     }
 }

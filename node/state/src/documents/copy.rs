@@ -54,10 +54,13 @@ impl Selection {
         for entry in rest.filter(|range| !read::is_empty(range)).flat_map(|range| view.scan(range, false)) {
             let (key, value) = entry?;
             bytes += key.len() + value.len();
-            records.push(match keys::parse_collection(&key) {
-                Some(collection) => document(collection, decode_document(&key, &value)?),
-                None => self.idempotency(key.clone(), value),
-            });
+            if let Some(collection) = keys::parse_collection(&key) {
+                records.push(document(collection, decode_document(&key, &value)?));
+            } else {
+                let (outcome, claim) = dedup::claims::separate(&key, value);
+                records.push(self.idempotency(key.clone(), outcome));
+                records.extend(claim.map(|(key, value)| self.idempotency(key, value)));
+            }
             if bytes >= self.bytes_max {
                 return Ok((records, Some(key)));
             }

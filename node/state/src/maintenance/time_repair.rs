@@ -17,6 +17,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::apply::visit::STEP_BYTES;
+use crate::dedup::periods;
 use crate::dedup::sessions::decode_session;
 use crate::documents::record::Record;
 use crate::{Apply, View, changes, damaged, keys, subscriptions};
@@ -176,7 +177,12 @@ impl<V: View + ?Sized> Apply<'_, V> {
         };
         match stage {
             Stage::Deadlines => between(keys::EXPIRY, repair.from_ms, repair.deadline_max_ms),
-            Stage::Keys => between(keys::IDEMPOTENCY_AGE, self.header.time_ms, u64::MAX),
+            Stage::Keys => {
+                let now_ms = self.header.time_ms;
+                let in_periods =
+                    self.header.has(Feature::CompactKeys).then(|| periods::stamped_after(now_ms));
+                in_periods.into_iter().chain(between(keys::IDEMPOTENCY_AGE, now_ms, u64::MAX)).collect()
+            }
             Stage::Sessions => vec![keys::prefixed(&[keys::SESSION])],
             Stage::Log => vec![changes::record_range(self.header.changes_trimmed, repair.position)],
             Stage::Reserves => self.reserved_ranges(|_| true, repair.position),
@@ -190,6 +196,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn repair_value(&mut self, repair: &Repair, key: Bytes, value: Bytes) -> Result<usize, StoreError> {
         match key.first().copied() {
             Some(keys::EXPIRY) => self.repair_deadline(repair, &key),
+            Some(keys::IDEMPOTENCY) => self.restamp_in_period(key, value),
             Some(keys::IDEMPOTENCY_AGE) => self.restamp_key(key, value),
             Some(keys::SUBSCRIPTION) => self.repair_event(repair, key, value),
             Some(keys::SESSION) => {

@@ -2,7 +2,7 @@
 //!
 //! Nearly every log entry overwrites some of the latter. A purge need not rewrite a replica for them.
 
-use crate::dedup::sessions;
+use crate::dedup::{periods, sessions};
 use crate::keys;
 
 /// Whether a key or its value may hold an id, a sort key or a part of a document. Unknown kinds of keys may.
@@ -13,6 +13,7 @@ pub fn holds_user_data(key: &[u8], value: &[u8]) -> bool {
         [keys::SESSION | keys::COUNT | keys::COLLECTION_SIZE | keys::HOLD | keys::IDEMPOTENCY_CALLER, ..] => {
             false
         }
+        [keys::IDEMPOTENCY_AGE, ..] => !periods::is_period(key),
         [keys::SESSION_PAGE, ..] => sessions::page_holds_user_data(value),
         [keys::SESSION_REPLY, ..] => sessions::reply_holds_user_data(value),
         _ => key != keys::HEADER,

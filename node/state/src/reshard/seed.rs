@@ -158,6 +158,10 @@ impl Seeder {
         if subscriptions::is_deferred_expiry(key) {
             return self.add_deferred_expiry(value);
         }
+        let (value, claim) = dedup::claims::separate(key, value);
+        if let Some((key, value)) = claim {
+            self.add(&key, value)?;
+        }
         self.queues.load_record(key, &value)?;
         let Some(owner) = self.owner(kind, key, &value)? else { return Ok(()) };
         let value = self.queues.for_copy(key, value)?;

@@ -235,6 +235,10 @@ impl Page<'_> {
     }
 
     fn add(&mut self, key: Bytes, value: Option<Bytes>) -> Result<(), StoreError> {
+        let (value, claim) = value.map(|value| dedup::claims::separate(&key, value)).unzip();
+        if let Some((key, value)) = claim.flatten() {
+            self.add(key, Some(value))?;
+        }
         if key.first() == Some(&keys::IDEMPOTENCY)
             && let Some(value) = &value
             && dedup::hash_of(value).is_some_and(|hash| !self.reader.wanted.contains(hash))

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::StoreError;
 use borough_proto::wire::value_change::Kind;
 use borough_proto::wire::{self, ValueChange};
@@ -76,7 +77,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let is_own = self.entry.own_hashes.zip(hash).is_some_and(|(own, hash)| own.contains(hash));
         Ok(is_own
             && !self.shard.transactions.conflicts(&key, true)
-            && self.claim_for(owner, key, 0)?.is_none())
+            && (self.claim_for(owner, key, 0)?.is_none() || defect::has(Defect::OwnClaimUnchecked)))
     }
 
     /// Writes the claim under `key`, or returns that of another document, unless it has the version `replaces`. A closed

@@ -62,6 +62,14 @@ pub enum Defect {
     ForwardApplied,
     /// A split or merge does not copy idempotency records.
     ForgetKeys,
+    /// A claim that shares the record of its write is missing from splits and backups.
+    CopyWithoutClaim,
+    /// An idempotency record expires by the time in its key, however wrong that is.
+    ExpireByKeyTime,
+    /// The filter of recent idempotency keys ignores those that were stored before a restart, a snapshot or a split.
+    FilterStartsEmpty,
+    /// Apply takes a unique value of its own shard without looking for another owner (I13).
+    OwnClaimUnchecked,
     /// A local split leaves half of the documents out of its seeds (I16).
     SeedLosesDocuments,
     /// A replaced shard forwards a listing to its first successor only.
@@ -167,6 +175,10 @@ mod chosen {
         ("serve-released", Defect::ServeReleased),
         ("forward-applied", Defect::ForwardApplied),
         ("forget-keys", Defect::ForgetKeys),
+        ("copy-without-claim", Defect::CopyWithoutClaim),
+        ("expire-by-key-time", Defect::ExpireByKeyTime),
+        ("filter-starts-empty", Defect::FilterStartsEmpty),
+        ("own-claim-unchecked", Defect::OwnClaimUnchecked),
         ("seed-loses-documents", Defect::SeedLosesDocuments),
         ("list-by-map", Defect::ListByMap),
         ("commit-by-guess", Defect::CommitByGuess),
