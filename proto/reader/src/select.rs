@@ -9,7 +9,7 @@ mod paths;
 mod skip;
 mod unique;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeSet, VecDeque};
 
 use borough_proto::limits::{PAGE_BYTES_MAX, QUERY_BYTES_MAX, QUERY_ROWS_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
@@ -124,7 +124,21 @@ impl<'a> Run<'a> {
 
     /// Whether rank `one` comes after `other`.
     fn follows(&self, one: &Bytes, other: &Bytes) -> bool {
-        if self.selection.scan.reverse { one < other } else { one > other }
+        follows(self.selection, one, other)
+    }
+
+    /// Merges the replies in `rows`. The reply of a single shard is in order already, and stays where it is.
+    fn put_in_order(&self, rows: &mut VecDeque<wire::IndexItem>) {
+        if rows.iter().is_sorted_by(|one, next| self.follows(&next.position, &one.position)) {
+            return;
+        }
+        let mut all = Vec::from(std::mem::take(rows));
+        all.sort_by(|one, other| {
+            let order = one.position.cmp(&other.position);
+            if self.selection.scan.reverse { order.reverse() } else { order }
+        });
+        all.dedup_by(|next, one| next.position == one.position);
+        *rows = all.into();
     }
 
     /// The rank through which all of these shards have reported.
@@ -352,8 +366,7 @@ impl<C: ReadContext> Reader<'_, C> {
             if in_turn { self.in_hash_order(after.as_ref()) } else { self.pending(run, after)? };
         let interleaved = if in_turn { 1 } else { pending.len() };
         let mut samples = Samples::new(wanted, interleaved).filter(|_| ranks_only);
-        // Each with the number of matches that it stands for.
-        let mut rows: BTreeMap<Bytes, (u32, Option<wire::Document>)> = BTreeMap::new();
+        let mut rows = VecDeque::new();
         let (mut merged, mut bytes) = (Merged::default(), 0);
         // A short page is better than a timeout.
         let half_time = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / 2;
@@ -374,21 +387,25 @@ impl<C: ReadContext> Reader<'_, C> {
                 if let Some(samples) = &mut samples {
                     samples.note(&answer);
                 }
-                let items = answer.reply.items.into_iter();
-                rows.extend(items.map(|item| (item.position, (1 + item.skipped, item.document))));
+                if rows.is_empty() {
+                    rows = answer.reply.items.into();
+                } else {
+                    rows.extend(answer.reply.items);
+                }
             }
             run.stride = 0;
+            run.put_in_order(&mut rows);
+            merged.documents.reserve(if ranks_only { 0 } else { rows.len() });
             let frontier = run.frontier(&pending);
-            while let Some(row) = if selection.scan.reverse { rows.last_entry() } else { rows.first_entry() }
-            {
-                if frontier.as_ref().is_some_and(|frontier| run.follows(row.key(), frontier)) {
-                    break;
-                }
-                let (rank, (matches, document)) = row.remove_entry();
+            let is_final = |row: &mut wire::IndexItem| {
+                frontier.as_ref().is_none_or(|frontier| !follows(selection, &row.position, frontier))
+            };
+            while let Some(row) = rows.pop_front_if(is_final) {
+                let (rank, matches, document) = (row.position, 1 + row.skipped, row.document);
                 if let Some(samples) = samples.take_if(|samples| merged.count >= samples.count_max) {
                     samples.go_back(run, &rank, &mut pending);
                     // Rows that are read twice count once against the bound.
-                    let others: u32 = std::mem::take(&mut rows).values().map(|(matches, _)| matches).sum();
+                    let others: u32 = rows.drain(..).map(|row| 1 + row.skipped).sum();
                     run.work.rows = run.work.rows.saturating_sub(u64::from(matches + others));
                     continue 'rounds;
                 }
@@ -523,6 +540,10 @@ impl<C: ReadContext> Reader<'_, C> {
         });
         pending.collect()
     }
+}
+
+fn follows(selection: &Selection, one: &Bytes, other: &Bytes) -> bool {
+    if selection.scan.reverse { one < other } else { one > other }
 }
 
 /// The part of `total` that falls to `some` of `all` shards, rounded up.

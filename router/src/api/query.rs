@@ -128,9 +128,7 @@ pub async fn page(
     let Selected { found, warnings, .. } = listed.map_err(|error| planner.explain(error))??;
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
-    for document in found.documents {
-        page.push(document);
-    }
+    page.extend(found.documents);
     Ok(page.respond(found.next_page_token.as_deref()))
 }
 

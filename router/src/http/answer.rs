@@ -205,6 +205,21 @@ impl Items {
         Self { json, any: false }
     }
 
+    /// About the size of `documents` as items, with their keys and a page token.
+    pub fn bytes_of(documents: &[wire::Document]) -> usize {
+        let key_bytes =
+            |document: &wire::Document| document.id.len() + document.sort.as_ref().map_or(0, String::len);
+        256 + documents
+            .iter()
+            .map(|document| document.body.len() + 2 * key_bytes(document) + 80)
+            .sum::<usize>()
+    }
+
+    /// Makes room for `documents`, so that the text does not move as it grows.
+    pub fn reserve(&mut self, documents: &[wire::Document]) {
+        self.json.reserve(Self::bytes_of(documents));
+    }
+
     /// Adds one item, which `write` appends as JSON.
     pub fn push(&mut self, write: impl FnOnce(&mut BytesMut)) {
         if self.any {

@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use axum::response::Response;
 use borough_net::exchange::Answer;
 use borough_proto::cluster::key::hash_id;
-use borough_proto::data::document::present;
+use borough_proto::data::document::put_presented;
 use borough_proto::limits::PAGE_BYTES_MAX;
 use borough_proto::rest::http_api::Record;
 use borough_proto::wire::{self, CollectionInfo};
@@ -109,9 +109,7 @@ pub async fn partition(call: &Call<'_>, info: &CollectionInfo, id: &str) -> Resu
     let mut page = Page::new(call.trace(), &query);
     page.trace.note(&answer);
     let last = answer.body.items.last().map(|item| (item.id.clone(), item.sort.clone()));
-    for document in answer.body.items {
-        page.push(document);
-    }
+    page.extend(answer.body.items);
     let next =
         last.filter(|_| answer.body.more).map(|last| Place { hash: 0, last: Some(last) }.encode(fingerprint));
     Ok(page.respond(next.as_deref()))
@@ -146,7 +144,7 @@ pub(super) struct Page {
 impl Page {
     pub(super) fn new(trace: Trace, query: &Query) -> Self {
         Self {
-            items: Items::new(4096),
+            items: Items::new(0),
             left: query.page_size,
             bytes_left: PAGE_BYTES_MAX as usize,
             stored: query.stored,
@@ -157,7 +155,13 @@ impl Page {
         }
     }
 
-    pub(super) fn push(&mut self, document: wire::Document) {
+    /// Copies each body once, from the node's reply or its cache to its place in the response.
+    pub(super) fn extend(&mut self, documents: Vec<wire::Document>) {
+        self.items.reserve(&documents);
+        documents.into_iter().for_each(|document| self.push(document));
+    }
+
+    fn push(&mut self, document: wire::Document) {
         self.left = self.left.saturating_sub(1);
         self.bytes_left = self.bytes_left.saturating_sub(document.body.len());
         if self.full {
@@ -165,9 +169,10 @@ impl Page {
             return;
         }
         let flags = if self.stored { 0 } else { document.flags };
-        let shown = present(&document.id, document.sort.as_deref(), flags, &document.body);
+        let show =
+            |out: &mut _| put_presented(out, &document.id, document.sort.as_deref(), flags, &document.body);
         if !self.keys {
-            self.items.push(|out| out.extend_from_slice(&shown));
+            self.items.push(show);
             return;
         }
         self.items.push(|out| {
@@ -178,7 +183,7 @@ impl Page {
                 put_json(out, sort);
             }
             out.extend_from_slice(b",\"document\":");
-            out.extend_from_slice(&shown);
+            show(out);
             out.extend_from_slice(b"}");
         });
     }
@@ -253,6 +258,7 @@ impl Walk<'_> {
         let wire::ScanReply { items, more } = answer.body;
         let mut given = 0;
         let count = items.len();
+        self.page.items.reserve(&items);
         for document in items {
             if self.page.is_full() {
                 break;

@@ -134,8 +134,7 @@ pub fn put_match(out: &mut BytesMut, document: &wire::Document, expanded: Option
 /// `expanded` is empty without `expand`.
 fn page(selected: &Selected, expanded: &[Option<Bytes>], explain: bool) -> Bytes {
     let documents = &selected.found.documents;
-    let bytes: usize = documents.iter().map(|document| document.body.len() + 96).sum();
-    let mut items = Items::new(bytes + expand::bytes_of(expanded));
+    let mut items = Items::new(Items::bytes_of(documents) + expand::bytes_of(expanded));
     for (position, document) in documents.iter().enumerate() {
         items.push(|out| put_match(out, document, expanded.get(position).and_then(Option::as_ref)));
     }
