@@ -185,12 +185,9 @@ impl IntoFuture for Put {
     fn into_future(self) -> Self::IntoFuture {
         let Self { core, call, key, body, rule } = self;
         Box::pin(async move {
-            let written = core.data().write(&call, &key, &Action::Put(body?), &rule).await;
-            match written {
-                Ok(raw) => Ok(receipt(raw, key)),
-                Err(error) if rule.condition == Condition::Absent => Err(error.of_if_absent()),
-                Err(error) => Err(error),
-            }
+            let if_absent = rule.condition == Condition::Absent;
+            let written = write_minimal(&core, &call, key, &Action::Put(body?), rule).await;
+            if if_absent { written.map_err(Error::of_if_absent) } else { written }
         })
     }
 }
@@ -220,7 +217,7 @@ impl Create {
     pub fn id(self, id: impl Into<String>) -> Put {
         let key = Key { collection: self.collection, id: id.into(), sort: None };
         let call = Call { operation: named("create", &key), ..self.call };
-        let rule = WriteRule { condition: Condition::Absent, ttl: self.ttl };
+        let rule = WriteRule { condition: Condition::Absent, ttl: self.ttl, ..WriteRule::default() };
         Put { core: self.core, call, key, body: self.body, rule }
     }
 
@@ -275,6 +272,14 @@ impl<T> Patch<T> {
     write_options!();
     conditions!();
     ttl!();
+
+    /// Sends the write without asking for the document, so the cluster neither sends it nor keeps it for retries.
+    ///
+    /// # Errors
+    /// When the write is refused, fails or times out.
+    pub async fn returning_nothing(self) -> Result<Written> {
+        write_minimal(&self.core, &self.call, self.key, &Action::Patch(self.merge?), self.rule).await
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> IntoFuture for Patch<T> {
@@ -285,6 +290,18 @@ impl<T: DeserializeOwned + Send + 'static> IntoFuture for Patch<T> {
         let Self { core, call, key, merge, rule, .. } = self;
         Box::pin(async move { update(&core, &call, key, &Action::Patch(merge?), &rule).await })
     }
+}
+
+/// Sends a write that returns no document.
+pub(crate) async fn write_minimal(
+    core: &Core,
+    call: &Call,
+    key: Key,
+    action: &Action,
+    rule: WriteRule,
+) -> Result<Written> {
+    let raw = core.data().write(call, &key, action, &WriteRule { minimal: true, ..rule }).await?;
+    Ok(receipt(raw, key))
 }
 
 /// Sends a write that returns the updated document.

@@ -76,6 +76,7 @@ class Link:
         headers = {"Content-Type": "application/json", "Borough-Timeout-Ms": str(TIMEOUT_MS)}
         if is_write:
             headers["Idempotency-Key"] = f"borough-random-{time.time_ns() // 10**6:012x}{secrets.token_hex(10)}"
+            headers["Prefer"] = "return=minimal"
         members = {name: value for name, value in (body or {}).items() if value is not None}
         if method == "GET":
             self.connection.request(method, f"{path}?{urlencode(members)}".rstrip("?"), headers=headers)
@@ -188,7 +189,8 @@ class Library(Driver):
     def translate(self, table: Table, call: Json) -> Json:
         named = {"collection": table.name}
         writes = [write | named for write in call.get("writes", [])]
-        return call | named | {"subscription": table.name, "writes": writes}
+        # The peers' writes return no document either.
+        return call | named | {"minimal": True, "subscription": table.name, "writes": writes}
 
     def results(self) -> list[Any]:
         def rows(call: Json, result: Any) -> Any:

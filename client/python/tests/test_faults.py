@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import pickle
 import socket
 import threading
 import time
@@ -157,6 +158,57 @@ def test_calls_move_to_a_router_that_works(
     proxy.plan(then=bare(502))
     docs = connect([closed_port, proxy.url, cluster.url]).collection("docs")
     assert [docs.edit(id, add={"n": 1}, or_create={}).data["n"] for _ in range(4)] == [1, 2, 3, 4]
+
+
+@pytest.mark.parametrize("honoured", [True, False])
+def test_a_write_without_returning_gets_no_document(
+    db: borough.Client, docs: Docs, proxy: Proxy, id: str, honoured: bool
+) -> None:
+    bodies = []
+
+    def router(exchange: Exchange) -> bytes:
+        if not honoured:
+            exchange.headers.pop("prefer", None)
+        status, body, headers = exchange.forward()
+        if status < 300:
+            bodies.append(body)
+        return response(status, body, headers)
+
+    items = db.collection("items")
+    proxy.plan(drop, router, router, drop, then=router)
+    results = [
+        docs.put(id, {}, ttl=3600, returning=False),
+        docs.patch(id, {"n": 1}, returning=False),
+        docs.add(id, {"n": 1}, returning=False),
+        docs.edit(id, add={"n": 1}, returning=False),
+        items.create({"id": f"{id}/é", "sort": 7}, returning=False),
+        items.partition(f"{id}/é").patch("7", {}, returning=False),
+    ]
+    assert any(bodies) != honoured
+    stored = docs.get(id)
+    assert (stored.data["n"], stored.etag, stored.expires) == (3, results[3].etag, results[3].expires)
+    assert (results[0].created, results[4].key) == (True, (f"{id}/é", "7"))
+    assert items.create({"id": id, "sort": ".."}, returning=False).key == (id, "..")
+    for written in results:
+        with pytest.raises(borough.BodyDropped):
+            _ = written.data
+
+
+def test_a_large_document_is_parsed_when_it_is_read(docs: Docs, proxy: Proxy, id: str) -> None:
+    def spoiled(exchange: Exchange) -> bytes:
+        status, body, headers = exchange.forward()
+        return response(status, body.replace(b":", b";"), headers)
+
+    document = {"id": id, "text": "x" * 100_000}
+    proxy.plan(garble)
+    first, second = (docs.put(id, document, idempotency_key=id) for _ in range(2))
+    copy = pickle.loads(pickle.dumps(first))
+    assert first == second == copy
+    assert first.data == copy.data == document
+    proxy.plan(then=spoiled)
+    written = docs.patch(id, {})
+    with pytest.raises(borough.BodyDropped, match="damaged"):
+        _ = written.data
 
 
 def test_a_dropped_body_is_still_a_success(docs: Docs, proxy: Proxy, id: str) -> None:

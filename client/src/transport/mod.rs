@@ -128,6 +128,8 @@ pub(crate) struct WriteRule {
     pub condition: Condition,
     /// As the API spells it.
     pub ttl: Option<String>,
+    /// The caller gets no document, so the cluster need not send or keep one.
+    pub minimal: bool,
 }
 
 /// What a write of one document answers.

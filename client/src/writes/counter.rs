@@ -11,9 +11,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Core;
-use crate::document::{Doc, Etag, Json};
+use crate::document::{Doc, Etag, Json, Written};
 use crate::error::{Error, Result};
-use crate::request::{call_options, conditions, named, ttl, update, write_options};
+use crate::request::{call_options, conditions, named, ttl, update, write_minimal, write_options};
 use crate::transport::{Action, Call, Condition, Key, WriteRule};
 
 /// The additions to one document, as a builder collects them.
@@ -109,6 +109,15 @@ impl<T> Add<T> {
     conditions!();
     ttl!();
     counter_options!();
+
+    /// Like [`Patch::returning_nothing`](crate::Patch::returning_nothing).
+    ///
+    /// # Errors
+    /// When the write is refused, fails or times out.
+    pub async fn returning_nothing(self) -> Result<Written> {
+        let action = Action::Add(self.counters.request(&self.call)?);
+        write_minimal(&self.core, &self.call, self.key, &action, self.rule).await
+    }
 
     fn counters(mut self, _option: &str, change: impl FnOnce(&mut Counters)) -> Self {
         change(&mut self.counters);

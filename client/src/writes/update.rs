@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 
 use crate::batch::ttl_text;
 use crate::client::Core;
-use crate::document::{Doc, Etag, Json};
+use crate::document::{Doc, Etag, Json, Written};
 use crate::error::{Error, Result};
-use crate::request::{call_options, conditions, named, ttl, update, write_options};
+use crate::request::{call_options, conditions, named, ttl, update, write_minimal, write_options};
 use crate::transport::{Action, Call, Condition, Key, WriteRule};
 use crate::writes::counter::{Counters, counter_options};
 
@@ -172,6 +172,15 @@ impl<T> Update<T> {
     write_options!();
     conditions!();
     ttl!();
+
+    /// Like [`Patch::returning_nothing`](crate::Patch::returning_nothing).
+    ///
+    /// # Errors
+    /// When the write is refused, fails or times out.
+    pub async fn returning_nothing(self) -> Result<Written> {
+        let action = Action::Update(Box::new(self.edit.request(&self.call)?));
+        write_minimal(&self.core, &self.call, self.key, &action, self.rule).await
+    }
 }
 
 impl<T: DeserializeOwned + Send + 'static> IntoFuture for Update<T> {

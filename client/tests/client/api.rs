@@ -105,6 +105,7 @@ async fn create_learns_the_id() {
     assert_eq!((seen[0].method.as_str(), seen[0].target.as_str()), ("POST", "/v1/users"));
     assert_eq!((seen[2].method.as_str(), seen[2].target.as_str()), ("PUT", "/v1/users/7"));
     assert_eq!(seen[2].header("if-none-match"), Some("*"));
+    assert!(seen.iter().all(|request| request.header("prefer") == Some("return=minimal")));
 }
 
 #[tokio::test]

@@ -18,14 +18,18 @@ import { deleteAll, inSteps } from "./steps.js";
 import { fromStored, opened, revived, toStored, type Revive } from "./stored.js";
 import { checkHeader, readCall, readHeaders, send, writeCall, type Reply } from "./transport.js";
 import type { CallOptions, Changes, Data, DeleteAllOptions, Deletion, Doc, Fields, Item, Key, KeyedOptions } from "./types.js";
-import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WriteOptions, Written } from "./types.js";
+import type { Patch, Projected, ReadOptions, StoredOption, Ttl, WithDocument, WithoutDocument, WriteOptions, Written } from "./types.js";
 import { copyOf } from "./values.js";
 import { watch, type Watch, type WatchOptions } from "./watch.js";
 import { checkCollection, duration, expect, queryString, segment, ttlText, warn } from "./wire.js";
-import { isDots, keyOf, splitKey, withData, type KeyParts } from "./wire.js";
+import { isDots, keyOf, splitKey, withData, withLazyData, type KeyParts } from "./wire.js";
 
 /** `Omit` alone keeps only the fields that all members of a union have. */
 type WithoutId<T> = Omit<T, "id"> | (T extends unknown ? Omit<T, "id"> : never);
+
+type New<T> = WithoutId<T> & { id?: string; sort?: string };
+
+type Returning = { return?: boolean | undefined };
 
 export interface GetOptions extends ReadOptions, StoredOption {
   /** Once the document expires within this time, one reader's result has `refresh: true`. */
@@ -74,10 +78,16 @@ function found<T>(call: Call, key: KeyParts, reply: Reply, read?: Read): Doc<T> 
   return reply.headers.get("borough-refresh") ? { ...doc, refresh: true } : doc;
 }
 
-function written<T>(key: KeyParts, reply: Reply, revive: Revive): Written & Doc<T> {
-  expect(reply.body === undefined || isObject(reply.body));
-  return withData({ ...version(key, reply), created: reply.status === 201 }, revived(reply.body, revive));
+function written<T>(key: KeyParts, reply: Reply, revive: Revive, options: Returning): Written & Doc<T> {
+  const { body, text } = reply;
+  expect(body === undefined || isObject(body));
+  const result = { ...version(key, reply), created: reply.status === 201 };
+  // A router of release 0.7 sends the document anyway.
+  if (options.return === false) return withData(result, undefined);
+  return text && !body ? withLazyData(result, text, revive) : withData(result, revived(body, revive));
 }
+
+const preference = (options: Returning) => options.return === false && { prefer: "return=minimal" };
 
 const readOptions = ({ timeoutMs, signal, maxStaleMs }: ReadOptions) => ({ timeoutMs, signal, maxStaleMs });
 
@@ -152,23 +162,27 @@ export class Collection<T, R = AnyReferences> {
   }
 
   /** Stores a new document under its `id` (and `sort`), or else under a generated id. */
-  async create(
-    document: WithoutId<T> & { id?: string; sort?: string },
-    options: KeyedOptions & Ttl = {},
-  ): Promise<Written & Doc<T>> {
-    const call = this.#writeCall("create", options, [...KEYED, "ttlMs", "ifAbsent"]);
+  create(document: New<T>, options: KeyedOptions & Ttl & WithoutDocument): Promise<Written>;
+  /** Stores a new document under its `id` (and `sort`), or else under a generated id. */
+  create(document: New<T>, options?: KeyedOptions & Ttl & WithDocument): Promise<Written & Doc<T>>;
+  async create(document: New<T>, options: KeyedOptions & Ttl & Returning = {}): Promise<Written> {
+    const call = this.#writeCall("create", options, [...KEYED, "ttlMs", "ifAbsent", "return"]);
     const { revive } = this.#core;
+    const path = `/v1/${this.name}`;
+    const body = stringifyJson(toStored(checkDocument(document)));
     const sent = send(call, {
-      path: `/v1/${this.name}${queryString({ ttl: ttlText(options.ttlMs) })}`,
-      body: stringifyJson(toStored(checkDocument(document))),
+      path: path + queryString({ ttl: ttlText(options.ttlMs) }),
+      headers: { ...preference(options) },
+      body,
       decode(reply) {
-        const { id, sort } = reply.body as Record<string, string | number | bigint | undefined>;
-        expect(id !== undefined);
-        // In an unsorted collection, `sort` is an ordinary field. Only dots leave no `Location`.
         const location = reply.headers.get("location");
+        const [first, second] = reply.body ? [] : (location?.split(`${path}/`)[1]?.split("/").map(decodeURIComponent) ?? []);
+        const { id = first, sort = second } = (reply.body ?? {}) as Record<string, string | number | bigint | undefined>;
+        expect(id !== undefined && (reply.body || options.return === false));
+        // In an unsorted collection, `sort` is an ordinary field.
         const sorted = location === null || location.split("/").length > 4;
         const key = { id: String(id), ...(sorted && sort !== undefined && { sort: String(sort) }) };
-        return written<T>(key, reply, revive);
+        return written<T>(key, reply, revive, options);
       },
     });
     // Only the response tells the cache which document has changed.
@@ -184,20 +198,28 @@ export class Collection<T, R = AnyReferences> {
   }
 
   /** Creates or replaces a document. Its TTL is `ttlMs`, or else the collection's default. */
-  async put(key: Key, document: T, options: WriteOptions = {}): Promise<Written & Doc<T>> {
+  put(key: Key, document: T, options: WriteOptions & WithoutDocument): Promise<Written>;
+  /** Creates or replaces a document. Its TTL is `ttlMs`, or else the collection's default. */
+  put(key: Key, document: T, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
+  async put(key: Key, document: T, options: WriteOptions = {}): Promise<Written> {
     const call = this.#writeCall("put", options);
     return this.#write(call, "PUT", splitKey(key), "", toStored(checkDocument(document)), options);
   }
 
   /** Merges `patch` into an existing document; `null` removes a field. */
-  async patch(key: Key, patch: Patch<T>, options: WriteOptions = {}): Promise<Written & Doc<T>> {
+  patch(key: Key, patch: Patch<T>, options: WriteOptions & WithoutDocument): Promise<Written>;
+  /** Merges `patch` into an existing document; `null` removes a field. */
+  patch(key: Key, patch: Patch<T>, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
+  async patch(key: Key, patch: Patch<T>, options: WriteOptions = {}): Promise<Written> {
     const call = this.#writeCall("patch", options);
     if (tailsOf(patch).length > 0) return this.#change(call, splitKey(key), { merge: patch }, options);
     return this.#write(call, "PATCH", splitKey(key), "", checkDocument(patch), options);
   }
 
   /** Applies `changes` in one atomic request. */
-  update(key: Key, changes: Changes<T>, options?: WriteOptions): Promise<Written & Doc<T>>;
+  update(key: Key, changes: Changes<T>, options: WriteOptions & WithoutDocument): Promise<Written>;
+  /** Applies `changes` in one atomic request. */
+  update(key: Key, changes: Changes<T>, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
   /**
    * Reads the document, and stores what `change` returns unless somebody wrote in between. Then it starts
    * over, so `change` may run several times. Fields that it does not change stay exactly as they are stored,
@@ -326,7 +348,7 @@ export class Collection<T, R = AnyReferences> {
     return this.#get(call, key, "?view=stored", { "cache-control": "no-cache" }, decode);
   }
 
-  #writeCall(method: string, options: KeyedOptions, taken = [...KEYED, "ttlMs", "ifMatch", "ifAbsent"]): Call {
+  #writeCall(method: string, options: KeyedOptions, taken = [...KEYED, "ttlMs", "ifMatch", "ifAbsent", "return"]): Call {
     checkOptions(method, options, taken);
     return writeCall(this.#core, `${method} ${this.name}`, options);
   }
@@ -372,15 +394,16 @@ export class Collection<T, R = AnyReferences> {
     key: KeyParts,
     suffix: string,
     body: unknown,
-    options: WriteOptions,
+    options: WriteOptions & Returning,
   ): Promise<Written & Doc<T>> {
     return send(call, {
       method,
       path: this.#path(key) + suffix + queryString({ ttl: ttlText(options.ttlMs) }),
-      headers: preconditions(options),
+      headers: Object.assign(preconditions(options), preference(options)),
       body: stringifyJson(body),
+      lazy: true,
       changes: [{ collection: this.name, key }],
-      decode: (reply) => written<T>(key, reply, this.#core.revive),
+      decode: (reply) => written<T>(key, reply, this.#core.revive, options),
     });
   }
 

@@ -60,3 +60,6 @@ export const EVENTS_MAX = 1000;
 export const STOPPABLE_WAIT_MS = 1000;
 export const BACKOFF_MIN_MS = 100;
 export const BACKOFF_MAX_MS = 30_000;
+
+/** A write's longer document is parsed only when it is read. */
+export const EAGER_CHARS_MAX = 16_384;

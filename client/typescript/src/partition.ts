@@ -8,7 +8,7 @@ import type { Filter } from "./filter.js";
 import type { ManyOptions } from "./many.js";
 import type { Cursor, ListOptions, QueryOptions } from "./query.js";
 import type { Changes, DeleteAllOptions, Deletion, Doc, Fields, Item, KeyedOptions, Patch } from "./types.js";
-import type { Projected, ReadOptions, Ttl, WriteOptions, Written } from "./types.js";
+import type { Projected, ReadOptions, Ttl, WithDocument, WithoutDocument, WriteOptions, Written } from "./types.js";
 import { segment } from "./wire.js";
 
 type Within<Options> = Omit<Options, "partition">;
@@ -35,15 +35,20 @@ export class Partition<T, R = AnyReferences> {
     return this.#collection.get([this.id, sort], options);
   }
 
-  put(sort: string, document: T, options?: WriteOptions): Promise<Written & Doc<T>> {
+  put(sort: string, document: T, options: WriteOptions & WithoutDocument): Promise<Written>;
+  put(sort: string, document: T, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
+  put(sort: string, document: T, options?: WriteOptions): Promise<Written> {
     return this.#collection.put([this.id, sort], document, options);
   }
 
-  patch(sort: string, patch: Patch<T>, options?: WriteOptions): Promise<Written & Doc<T>> {
+  patch(sort: string, patch: Patch<T>, options: WriteOptions & WithoutDocument): Promise<Written>;
+  patch(sort: string, patch: Patch<T>, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
+  patch(sort: string, patch: Patch<T>, options?: WriteOptions): Promise<Written> {
     return this.#collection.patch([this.id, sort], patch, options);
   }
 
-  update(sort: string, changes: Changes<T>, options?: WriteOptions): Promise<Written & Doc<T>>;
+  update(sort: string, changes: Changes<T>, options: WriteOptions & WithoutDocument): Promise<Written>;
+  update(sort: string, changes: Changes<T>, options?: WriteOptions & WithDocument): Promise<Written & Doc<T>>;
   update(sort: string, change: (current: T) => T | Promise<T>, options?: ModifyOptions<T>): Promise<Written & Doc<T>>;
   update(sort: string, change: unknown, options?: WriteOptions): Promise<Written & Doc<T>> {
     return this.#collection.update([this.id, sort], change as Changes<T>, options);

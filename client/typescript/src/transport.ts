@@ -10,7 +10,7 @@ import { Call, checkTimeout, type Core } from "./call.js";
 import { BoroughError, fromProblem, invalid } from "./error.js";
 import type { Exchange, Fetch, Incoming } from "./exchange.js";
 import { parseJson, randomKey } from "./json.js";
-import { ATTEMPT_MIN_MS, PROBE_MS, PROBE_PAUSE_MAX_MS, PROBE_PAUSE_MIN_MS } from "./limits.js";
+import { ATTEMPT_MIN_MS, EAGER_CHARS_MAX, PROBE_MS, PROBE_PAUSE_MAX_MS, PROBE_PAUSE_MIN_MS } from "./limits.js";
 import { ROUTER_TIMEOUT_MAX_MS, UNFOLLOW_MS, WRONG_SERVER_ATTEMPTS } from "./limits.js";
 import { linkOf } from "./node/link.js";
 import type { Pool } from "./node/pool.js";
@@ -48,7 +48,7 @@ export interface Reply {
   status: number;
   headers: Incoming["headers"];
   text: string;
-  /** `undefined` if the response is empty. */
+  /** `undefined` if the response is empty, or `lazy` has left it unparsed. */
   body: unknown;
 }
 
@@ -66,6 +66,8 @@ export interface Request<R> {
   once?: { token: string | undefined };
   /** The documents that it may change, for the client's cache. */
   changes?: readonly Scope[];
+  /** A large object is not parsed. HTTP's framing shows whether it is complete. */
+  lazy?: boolean;
   /** Anything it throws, other than a `BoroughError`, means that the response was damaged. */
   decode: (reply: Reply) => R;
 }
@@ -329,9 +331,11 @@ function interpret<R>(
   let error: BoroughError | undefined, cause: unknown;
   try {
     const unchanged = status === 304 && request.headers?.["if-none-match"];
-    const empty = unchanged || (bytes.byteLength === 0 && headers.get("content-type") === null);
+    // A proxy may add a type to the empty response that was asked for.
+    const empty = unchanged || (bytes.byteLength === 0 && (headers.get("content-type") === null || request.headers?.prefer));
     const text = utf8.decode(bytes);
-    const body = empty ? undefined : parseJson(text);
+    const later = request.lazy && status < 300 && text.length > EAGER_CHARS_MAX && text[0] === "{" && text.endsWith("}");
+    const body = empty || later ? undefined : parseJson(text);
     if (fromRouter && ((status >= 200 && status < 300) || unchanged)) {
       return request.decode({ status, headers, text, body });
     }

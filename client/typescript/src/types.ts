@@ -96,6 +96,15 @@ export interface Ttl {
 
 export type WriteOptions = KeyedOptions & Preconditions & Ttl;
 
+export interface WithDocument {
+  return?: true | undefined;
+}
+
+export interface WithoutDocument {
+  /** The result has no `data`, so the cluster neither sends the document nor keeps it for retries. */
+  return: false;
+}
+
 type Known<T> = Extract<keyof T, string>;
 
 /** The field paths of `T`, such as `address.city`, down to four levels. */

@@ -1,7 +1,7 @@
 /** Checks what goes into a request's path, and the shape of what comes back. */
 
 import { BoroughError, invalid } from "./error.js";
-import { isObject } from "./json.js";
+import { isObject, parseJson } from "./json.js";
 import { revived, type Revive } from "./stored.js";
 import type { Doc, Item, Key } from "./types.js";
 
@@ -121,10 +121,22 @@ export function withData<W extends object>(written: W, data: unknown): W & { dat
   const missing = () => {
     throw new BoroughError(
       "body-dropped",
-      "the write was applied, but the token cannot read the document, or the stored response is gone",
+      "the write was applied, but `return` was false, the token cannot read the document, or the stored response is gone",
       { outcome: "applied" },
     );
   };
   const result = data === undefined ? Object.defineProperty(written, "data", { get: missing }) : Object.assign(written, { data });
   return result as W & { data: never };
+}
+
+/** Parses `data` when it is first read. */
+export function withLazyData<W extends object>(written: W, text: string, revive: Revive): W & { data: never } {
+  let data: unknown;
+  const set = (value: unknown) => ((text = ""), (data = value));
+  const get = () => (text ? set(revived(parseJson(text), revive)) : data);
+  return Object.defineProperties(written, {
+    data: { get, set, enumerable: true, configurable: true },
+    // `console.log` would not call the getter.
+    [Symbol.for("nodejs.util.inspect.custom")]: { value: () => ({ ...written }) },
+  }) as W & { data: never };
 }

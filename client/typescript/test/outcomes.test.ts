@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { getEventListeners, once } from "node:events";
 import { createServer, type AddressInfo } from "node:net";
 import { after, test } from "node:test";
+import { inspect } from "node:util";
 import { Borough, type BatchError, type BoroughError } from "borough-client";
 import { nodeFetch } from "borough-client/node";
 import { startCluster } from "borough-client/testing";
@@ -34,6 +35,48 @@ test("keys begin with the time and end at random", async () => {
     assert.ok(before <= time && time <= Date.now(), key);
   }
   assert.equal(new Set(keys.map((key) => key.slice(12))).size, 2);
+});
+
+test("with `return: false`, a write gets no document, and a retry gets its first result", async () => {
+  const bodies: string[] = [];
+  const noted = rewritten((text) => (bodies.push(text), text), { "content-type": "text/plain" });
+  const ignored: Fault = (forward, { headers }) => (delete headers.prefer, forward());
+  for (const [id, fault] of Object.entries({ noted, ignored })) {
+    const put = await through(lostReply, fault).put(id, { n: 0 }, { return: false, ttlMs: 600_000 });
+    const patched = await through(fault).patch(id, { n: 1 }, { return: false, ifMatch: put.etag });
+    const updated = await through(lostReply, fault).update(id, one, { return: false });
+    const { etag, expires, data } = (await docs.get(id)) ?? assert.fail();
+    assert.deepEqual([put.created, updated, data.n], [true, { id, etag, expires, created: false }, 2]);
+    // @ts-expect-error It has no `data`.
+    assert.throws(() => patched.data, { code: "body-dropped", outcome: "applied" });
+
+    const posts = client(fault, fault).collection("posts");
+    const made = await posts.create({ id: `${id}/é`, sort: 7 as never }, { return: false });
+    assert.deepEqual([made.id, made.sort, made.created], [`${id}/é`, "7", true]);
+    assert.ok((await posts.partition(made.id).patch("7", {}, { return: false })).etag);
+    assert.equal((await posts.create({ id, sort: ".." }, { return: false })).sort, "..");
+  }
+  assert.deepEqual(bodies, ["", "", "", "", ""]);
+});
+
+test("a large document is parsed when it is read, and behaves like any other", async () => {
+  let revived = 0;
+  const large = (...faults: Fault[]) =>
+    client(...faults).collection<{ n: number; text: string }>("docs", { revive: { n: (n) => (revived++, n) } });
+  const text = "x".repeat(100_000);
+  await large().put("large", { n: 0, text });
+  const patch = () => large(rewritten((text) => text.slice(0, -3))).patch("large", { n: 1 });
+  const [compared, spread, written, printed, assigned] = [await patch(), await patch(), await patch(), await patch(), await patch()];
+  assert.equal(revived, 0);
+  const plain = ({ etag }: { etag: string }) => ({ id: "large", etag, created: false, data: { id: "large", n: 1, text } });
+  assert.deepEqual(compared, plain(compared));
+  assert.equal(compared.data, compared.data);
+  assert.equal(revived, 1);
+  assert.deepEqual({ ...spread }, plain(spread));
+  assert.deepEqual(JSON.parse(JSON.stringify(written)), plain(written));
+  assert.equal(inspect(printed), inspect({ ...printed }));
+  assigned.data = { n: 2, text: "" };
+  assert.equal(assigned.data.n, 2);
 });
 
 test("a write applies once, whatever happens to its responses", async () => {

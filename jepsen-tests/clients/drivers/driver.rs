@@ -54,6 +54,8 @@ struct Call {
     key: Option<String>,
     if_match: Option<String>,
     if_absent: bool,
+    /// A `put`, `patch`, `add` or `edit` with no other options asks for no document, and returns its ETag.
+    minimal: bool,
     ttl_ms: Option<u64>,
     max_stale_seconds: Option<u64>,
     document: Value,
@@ -209,6 +211,7 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
             let bound = call.max_stale_seconds.map(Duration::from_secs);
             with!(get, deadline: deadline, max_stale: bound).await?.map_or(Value::Null, found)
         }
+        "put" if call.minimal => documents.put(id, &call.document).await?.etag.as_str().into(),
         "put" => {
             let put = match sort {
                 None => documents.put(id, &call.document),
@@ -222,6 +225,12 @@ async fn run(handle: &Handle, call: &Call) -> Result<Value> {
         "create" => {
             let create = documents.create(&call.document);
             json!({ "id": with!(create, deadline: deadline, idempotency_key: key).await?.id })
+        }
+        "patch" if call.minimal => {
+            documents.patch(id, &call.merge).returning_nothing().await?.etag.as_str().into()
+        }
+        "add" | "edit" if call.minimal => {
+            documents.update(id, edit(call)).returning_nothing().await?.etag.as_str().into()
         }
         "patch" => {
             let patch = documents.patch(id, &call.merge);

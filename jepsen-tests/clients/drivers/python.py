@@ -118,6 +118,8 @@ async def run(client: Client, call: Call) -> Any:
             return answers
         case "get":
             return found(await done(documents.get(key, max_stale=call.get("max_stale_seconds"), timeout=timeout)))
+        case "put" | "patch" | "add" | "edit" if call.get("minimal"):
+            return (await done(getattr(documents, call["op"])(key, **arguments(call), returning=False))).etag
         case "put":
             ttl = call["ttl_ms"] / 1000 if "ttl_ms" in call else None
             written = await done(documents.put(key, ttl=ttl, **arguments(call), **keyed))

@@ -24,6 +24,7 @@ interface Call {
   key?: string;
   if_match?: string;
   if_absent?: boolean;
+  minimal?: boolean;
   ttl_ms?: number;
   max_stale_seconds?: number;
   document: Data;
@@ -158,13 +159,16 @@ async function run(client: borough.Borough, call: Call, signal?: AbortSignal): P
     case "get":
       return found(await documents.get(key, { timeoutMs, maxStaleMs, signal }));
     case "put":
+      if (call.minimal) return (await documents.put(key, call.document, { return: false })).etag;
       return documents.put(key, call.document, { ...options, ttlMs: call.ttl_ms });
     case "create":
       return documents.create(call.document, keyed);
     case "patch":
+      if (call.minimal) return (await documents.patch(key, call.merge ?? {}, { return: false })).etag;
       return found(await documents.patch(key, call.merge ?? {}, options));
     case "add":
     case "edit":
+      if (call.minimal) return (await documents.update(key, changes(call), { return: false })).etag;
       return found(await documents.update(key, changes(call), options));
     case "delete":
       return documents.delete(key, options);

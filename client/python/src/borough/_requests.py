@@ -14,7 +14,7 @@ from ._codec import Codec, warn_of_mistakes
 from ._errors import DocumentNotFound, InvalidRequest, TooLarge, from_problem
 from ._json import Json, encoded, expect, join
 from ._ops import Op, Ref
-from ._results import Deletion, Document, Written, read_document
+from ._results import Deletion, Document, Unparsed, Written, read_document
 
 T = TypeVar("T")
 Combined = Document[Json] | Literal[False] | None
@@ -27,6 +27,9 @@ _ROUTES = {
     "add": ("POST", ":add"),
     "update": ("POST", ":update"),
 }
+_MINIMAL = {"prefer": "return=minimal"}
+# A write's longer document is parsed only when it is read.
+_EAGER_BYTES_MAX = 16384
 
 
 def bounded(operation: str, body: bytes, limit: int) -> bytes:
@@ -96,12 +99,19 @@ def changed_by(ops: Iterable[Op]) -> list[Scope]:
     return [op.id if op.action == "delete" else (op.collection, op.id, op.sort) for op in ops if op.action != "check"]
 
 
-def _written(reply: Reply, id: str, sort: str | None, document: Json | None, codec: Codec[T]) -> Written[T]:
+def _document(reply: Reply) -> Json | Unparsed:
+    """HTTP's framing shows whether a large one is complete."""
+    if len(reply.body) > _EAGER_BYTES_MAX and reply.body.startswith(b"{") and reply.body.endswith(b"}"):
+        return Unparsed(reply.body.decode(), reply.parse)
+    return expect(dict, reply.json())
+
+
+def _written(reply: Reply, id: str, sort: str | None, document: Json | Unparsed | None, codec: Codec[T]) -> Written[T]:
     etag, expires = wire.read_etag(reply.headers["etag"]), wire.read_time(reply.headers.get("borough-expires"))
     return Written(id, sort, etag, reply.status == 201, False, expires, document, codec)
 
 
-def write(op: Op) -> Request[Written[Any]]:
+def write(op: Op, returning: bool = True) -> Request[Written[Any]]:
     method, suffix = _ROUTES[op.action]
     path = wire.document_path(op.collection, op.id, op.sort)
     operation = f"{op.action} {path[4:]}"
@@ -109,12 +119,14 @@ def write(op: Op) -> Request[Written[Any]]:
     headers = {"if-none-match": "*"} if op._options["ifAbsent"] else {}
     if op._options["ifMatch"]:
         headers["if-match"] = op._options["ifMatch"]
+    if not returning:
+        headers |= _MINIMAL
 
     def read(reply: Reply) -> Written[Any]:
         if op.action == "delete":
             return Written(op.id, op.sort, "", False, False, None, None, op._codec)
         withheld = not reply.body and ("borough-body" in reply.headers or "content-type" not in reply.headers)
-        return _written(reply, op.id, op.sort, None if withheld else expect(dict, reply.json()), op._codec)
+        return _written(reply, op.id, op.sort, _document(reply) if returning and not withheld else None, op._codec)
 
     target = path + suffix + wire.query_string(ttl=op._options["ttl"])
     body = body and bounded(operation, body, wire.DOCUMENT_BYTES_MAX)
@@ -131,21 +143,22 @@ def write(op: Op) -> Request[Written[Any]]:
     )
 
 
-def create(collection: str, codec: Codec[T], value: T, ttl: wire.Ttl | None) -> Request[Written[T]]:
+def create(collection: str, codec: Codec[T], value: T, ttl: wire.Ttl | None, returning: bool) -> Request[Written[T]]:
     operation = f"create in {collection}"
 
     def read(reply: Reply) -> Written[T]:
-        document = expect(dict, reply.json())
+        document = _document(reply) if returning else None
         if "location" not in reply.headers:
             # A key is `.` or `..`. Unless the id is, the collection must be sorted.
-            sort = document.get("sort")
-            return _written(reply, str(document["id"]), None if sort is None else str(sort), document, codec)
+            keys = expect(dict, reply.json())
+            sort = keys.get("sort")
+            return _written(reply, str(keys["id"]), None if sort is None else str(sort), document, codec)
         id, *rest = map(unquote, reply.headers["location"].rpartition(f"/v1/{collection}/")[2].split("/"))
         return _written(reply, id, rest[0] if rest else None, document, codec)
 
     body = bounded(operation, codec.encode(value), wire.DOCUMENT_BYTES_MAX)
     target = f"/v1/{collection}" + wire.query_string(ttl=wire.ttl_text(ttl))
-    return Request(operation, "POST", target, read, body, write=True)
+    return Request(operation, "POST", target, read, body, {} if returning else _MINIMAL, write=True)
 
 
 def delete_all(path: str, id: str, erase: bool) -> Request[tuple[int, bool]]:

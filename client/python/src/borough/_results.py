@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from datetime import datetime
 from functools import cached_property
 from typing import Any, Generic, TypeVar, cast
 
 from ._codec import Codec
-from ._errors import BodyDropped, InvalidRequest
+from ._errors import MALFORMED, BodyDropped, InvalidRequest
 from ._json import Json, expect
 from ._wire import Key, read_etag, read_time
 
@@ -64,6 +65,26 @@ class Document(Item[T]):
         return self.expanded[reference]
 
 
+class Unparsed:
+    """A document that is parsed when it is first needed. It compares, copies and pickles as its dictionary."""
+
+    def __init__(self, text: str, parse: Callable[[str], Any]) -> None:
+        self._text, self._parse = text, parse
+
+    @cached_property
+    def value(self) -> Json:
+        try:
+            return expect(dict, self._parse(self._text))
+        except MALFORMED as cause:
+            raise BodyDropped("the write succeeded, but the document in its response is damaged") from cause
+
+    def __eq__(self, other: object) -> bool:
+        return self.value == other
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return dict, (self.value,)
+
+
 @dataclass(frozen=True)
 class Written(_Keyed, Generic[T]):
     """The result of a write that succeeded."""
@@ -75,7 +96,7 @@ class Written(_Keyed, Generic[T]):
     """The document was missing, so a delete or an operation with `if_exists` did nothing."""
     expires: datetime | None
     """Batches and transactions do not report it."""
-    _document: Json | None = field(repr=False)
+    _document: Json | Unparsed | None = field(repr=False)
     _codec: Codec[T] = field(repr=False, compare=False)
 
     @cached_property
@@ -84,10 +105,11 @@ class Written(_Keyed, Generic[T]):
         if self._document is None:
             raise BodyDropped(
                 f"the write to {self.id!r} succeeded, but returned no document: it was a repeat whose stored document "
-                "is gone, the token may not read, or it was an operation without `returning`",
+                "is gone, the token may not read, or `returning` was false",
                 etag=self.etag,
             )
-        return self._codec.decode(self._document, self.id, "applied")
+        document = self._document.value if isinstance(self._document, Unparsed) else self._document
+        return self._codec.decode(document, self.id, "applied")
 
 
 @dataclass(frozen=True)

@@ -103,7 +103,7 @@ class BoroughCache(BaseCache):
             self._entries.delete(id)
             return
         try:
-            self._entries.put(id, _encode(value), ttl=ttl)
+            self._entries.put(id, _encode(value), ttl=ttl, returning=False)
         except Exception:
             self._discard([id])
             raise
@@ -112,7 +112,7 @@ class BoroughCache(BaseCache):
         if not (ttl := self._ttl(timeout)):
             return not self.has_key(key, version)
         try:
-            self._entries.put(self._id(key, version), _encode(value), ttl=ttl, if_absent=True)
+            self._entries.put(self._id(key, version), _encode(value), ttl=ttl, if_absent=True, returning=False)
         except AlreadyExists:
             return False
         return True
@@ -121,7 +121,7 @@ class BoroughCache(BaseCache):
         if not (ttl := self._ttl(timeout)):
             return self.delete(key, version)
         try:
-            self._entries.patch(self._id(key, version), {}, ttl=ttl)
+            self._entries.patch(self._id(key, version), {}, ttl=ttl, returning=False)
         except DocumentNotFound:
             return False
         return True

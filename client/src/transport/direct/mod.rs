@@ -159,7 +159,11 @@ impl Direct {
         let unit =
             ops::write(key, action, rule).and_then(|write| write.into_unit(&info, call.key().as_ref()));
         let named = Named::new(&key.collection, &key.id, key.sort.as_deref());
-        way.write_document(unit.map_err(|problem| call.refused(problem))?, named).await
+        let mut unit = unit.map_err(|problem| call.refused(problem))?;
+        if rule.minimal {
+            write::omit_documents(&way.map, &mut unit);
+        }
+        way.write_document(unit, named).await
     }
 
     pub async fn create(

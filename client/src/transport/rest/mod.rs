@@ -41,6 +41,8 @@ use crate::request::encode;
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 const MERGE_PATCH: HeaderValue = HeaderValue::from_static(headers::MERGE_PATCH);
+const PREFER: HeaderName = HeaderName::from_static(headers::PREFER);
+const MINIMAL: HeaderValue = HeaderValue::from_static(headers::RETURN_MINIMAL);
 
 pub(crate) fn encoded(text: &str) -> impl std::fmt::Display + '_ {
     utf8_percent_encode(text, SEGMENT)
@@ -128,6 +130,7 @@ impl Rest {
             }
             Action::Delete => Outgoing::write(Method::DELETE, target),
         };
+        let out = if rule.minimal { out.header(PREFER, MINIMAL) } else { out };
         let answer = self.exchange(call, &conditional(call, out, rule)?).await?;
         let etag = match action {
             // What was deleted has no version any more; the answer may say which one it was.
@@ -138,7 +141,7 @@ impl Rest {
         };
         let (created, expires) = (answer.status == 201, expires_of(&answer));
         let has_document =
-            !matches!(action, Action::Put(_) | Action::Delete) && answer.header(headers::BODY).is_none();
+            !rule.minimal && !matches!(action, Action::Delete) && answer.header(headers::BODY).is_none();
         let document = has_document.then_some(answer.body);
         Ok(RawWritten { id: None, created, etag, expires, document })
     }
@@ -151,8 +154,9 @@ impl Rest {
         ttl: Option<&str>,
     ) -> Result<RawWritten> {
         let target = format!("/v1/{collection}{}", ttl_query(ttl));
-        let answer =
-            self.exchange(call, &Outgoing::write(Method::POST, target).body(JSON, body.clone())).await?;
+        let out = Outgoing::write(Method::POST, target).json(body.clone()).header(PREFER, MINIMAL);
+        let answer = self.exchange(call, &out).await?;
+        // The ids `.` and `..` have no `Location`, and so always come with their document.
         let id = answer.header("location").and_then(id_of_location).or_else(|| id_of_body(&answer.body));
         let id = id.ok_or_else(|| missing(call, "Location", Outcome::Applied))?;
         let (etag, expires) = (etag_of(call, &answer, Outcome::Applied)?, expires_of(&answer));

@@ -55,7 +55,7 @@ export class BoroughRateLimitStore implements Store {
   async decrement(key: string): Promise<void> {
     const id = hashKey(this.prefix, key);
     try {
-      await this.#counters.update(id, { add: { hits: -1 }, atLeast: { hits: 0 } });
+      await this.#counters.update(id, { add: { hits: -1 }, atLeast: { hits: 0 } }, { return: false });
     } catch (error) {
       // The window has ended since the hit.
       if (!isBoroughError(error, "document-not-found", "out-of-bounds")) throw error;

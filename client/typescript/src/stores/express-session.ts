@@ -214,7 +214,7 @@ export class BoroughSessionStore extends Base {
       const stored = { session, user: this.#userKeyOf(session), sid: this.#sidText(sid) };
       // A request that began before a logout must not bring its session back.
       const mustExist = this.#known.has(data) && (data as { id?: string }).id === sid;
-      await this.#sessions.put(id, stored, { ttlMs, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
+      await this.#sessions.put(id, stored, { ttlMs, return: false, ...(mustExist && { ifMatch: "*" }) }).catch(unlessEnded);
     });
     this.#known.add(data);
   }
@@ -223,7 +223,7 @@ export class BoroughSessionStore extends Base {
     if (this.#disableTouch) return;
     const [id, ttlMs] = [hashKey(sid), this.#lifetimeMs(data)];
     const patch = { cookie: JSON.stringify(data.cookie), sid: this.#sidText(sid) };
-    await (ttlMs > 0 ? this.#sessions.patch(id, patch, { ttlMs }) : this.#sessions.delete(id)).catch(unlessEnded);
+    await (ttlMs > 0 ? this.#sessions.patch(id, patch, { ttlMs, return: false }) : this.#sessions.delete(id)).catch(unlessEnded);
   }
 
   async #clear(): Promise<void> {

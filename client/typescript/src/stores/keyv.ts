@@ -54,7 +54,7 @@ export class BoroughKeyvStore extends EventEmitter {
     // Without a prefix, Keyv passes on whatever key it gets.
     const whole = typeof key === "string" ? key.replace(/\p{Surrogate}/gu, "\ufffd") : key;
     const entry = { namespace: this.namespace ?? "", key: whole, ...(whole !== key && { exactKey: JSON.stringify(key) }), value };
-    await orDelete(this.#entries, id, () => this.#entries.put(id, entry, { ttlMs: ttlMs ? clampTtl(ttlMs) : undefined }));
+    await orDelete(this.#entries, id, () => this.#entries.put(id, entry, { ttlMs: ttlMs ? clampTtl(ttlMs) : undefined, return: false }));
   }
 
   async delete(key: string): Promise<boolean> {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use borough_client::http_api::CollectionOptions;
-use borough_client::{Client, Collection, Error, Outcome};
+use borough_client::{Client, Collection, Edit, Error, Outcome};
 use borough_proto::cluster::key::hash_id;
 use borough_proto::rest::http_api::ClusterStatus;
 use futures::future::try_join_all;
@@ -55,6 +55,7 @@ async fn client() -> anyhow::Result<()> {
     for (way, client) in [("router", builder().build()?), ("direct", builder().direct(nodes).build()?)] {
         let named = |case: &str| format!("{way}: {case}");
         cases.run(&named("put, get, create, patch, delete"), documents(&client, way)).await;
+        cases.run(&named("writes that return nothing"), Box::pin(returning_nothing(&client, way))).await;
         cases.run(&named("no value changes on its way"), values::run(&client, way)).await;
         cases.run(&named("compare-and-set loses no update"), compare_and_set(&client, way)).await;
         cases.run(&named("batches answer each item"), batches(&client, way)).await;
@@ -108,6 +109,31 @@ async fn documents(client: &Client, way: &str) -> anyhow::Result<()> {
         Err(Error::CollectionNotFound(_)) => Ok(()),
         other => anyhow::bail!("a collection that is not: {other:?}"),
     }
+}
+
+async fn returning_nothing(client: &Client, way: &str) -> anyhow::Result<()> {
+    let users: Collection<User> = client.collection("users");
+    let id = format!("{way}-minimal");
+    let edit = Edit::new().add("visits", 1).or_create(&user("Ann", 0));
+    let created = users.update(&id, edit).ttl(Duration::from_secs(600)).returning_nothing().await?;
+    ensure!(created.created && created.expires.is_some(), "{created:?}");
+    let add = || users.add(&id, "visits", 1).idempotency_key(&id);
+    let added = add().returning_nothing().await?;
+    let patched = users.patch(&id, &json!({"name": "Anna"})).if_match(&added).returning_nothing().await?;
+    check_eq!(&add().returning_nothing().await?, &added);
+    match add().await {
+        Err(Error::BodyDropped { etag, .. }) => check_eq!(etag, added.etag),
+        other => anyhow::bail!("a repeat that wants the document: {other:?}"),
+    }
+    let got = users.get(&id).await?.context("no ann")?;
+    check_eq!((&got.value, &got.etag), (&user("Anna", 2), &patched.etag));
+    ensure!(users.delete(&id).await?, "no ann");
+
+    // This id has no `Location`.
+    let raw = client.collection::<Value>("users");
+    check_eq!(raw.create(&json!({"id": ".."})).await?.id, "..");
+    raw.batch_write().delete("..").await?.into_iter().try_for_each(|item| item.map(drop))?;
+    Ok(())
 }
 
 /// Adds 1 by compare-and-set until it is taken; gives the races lost.

@@ -43,6 +43,8 @@ class AsyncCollection(Generic[T]):
         expand: Also loads the targets of these references, into each document's `expanded`.
         idempotency_key: Repeating the write with this key returns the first result and changes nothing.
         if_match: Writes only at this ETag, or with `"*"`, only if the document exists. `None` needs `if_absent`.
+        returning: With `False`, the cluster neither sends the document nor keeps it for retries, and the result's
+            `data` raises `BodyDropped`.
         partition: Only the items of this id. Omit it for every id; `None` is refused.
         start, end: Only a partition's sort keys from `start` up to but excluding `end`.
         ttl: The time to live. Without it, `put` and `create` use the collection's default, and others keep the expiry.
@@ -129,11 +131,12 @@ class AsyncCollection(Generic[T]):
         value: T,
         *,
         ttl: Ttl | None = None,
+        returning: bool = True,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
         """Stores a new document under its `id` field, or under a generated id. Raises `AlreadyExists`."""
-        request = requests.create(self.name, self._codec, value, ttl)
+        request = requests.create(self.name, self._codec, value, ttl, returning)
         return await self._sender.create(request, self._sender.settings.deadline(timeout), idempotency_key)
 
     async def put(
@@ -144,12 +147,13 @@ class AsyncCollection(Generic[T]):
         ttl: Ttl | None = None,
         if_match: str | None = OMITTED,
         if_absent: bool = False,
+        returning: bool = True,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
         """Creates or replaces a document. With `if_absent`, an existing one raises `AlreadyExists`."""
         op = self.ops.put(key, value, ttl=ttl, if_match=if_match, if_absent=if_absent)
-        return await self._write(op, idempotency_key, timeout)
+        return await self._write(op, idempotency_key, timeout, returning)
 
     async def patch(
         self,
@@ -158,11 +162,13 @@ class AsyncCollection(Generic[T]):
         *,
         ttl: Ttl | None = None,
         if_match: str | None = OMITTED,
+        returning: bool = True,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
         """Applies a merge patch, in which `None` removes a field. Raises `DocumentNotFound`."""
-        return await self._write(self.ops.patch(key, merge, ttl=ttl, if_match=if_match), idempotency_key, timeout)
+        op = self.ops.patch(key, merge, ttl=ttl, if_match=if_match)
+        return await self._write(op, idempotency_key, timeout, returning)
 
     async def add(
         self,
@@ -173,12 +179,13 @@ class AsyncCollection(Generic[T]):
         at_most: Numbers | None = None,
         ttl: Ttl | None = None,
         if_match: str | None = OMITTED,
+        returning: bool = True,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
     ) -> Written[T]:
         """Adds to counters exactly, within inclusive bounds. Raises `OutOfBounds` or `DocumentNotFound`."""
         op = self.ops.add(key, amounts, at_least=at_least, at_most=at_most, ttl=ttl, if_match=if_match)
-        return await self._write(op, idempotency_key, timeout)
+        return await self._write(op, idempotency_key, timeout, returning)
 
     async def edit(
         self,
@@ -186,6 +193,7 @@ class AsyncCollection(Generic[T]):
         *,
         ttl: Ttl | None = None,
         if_match: str | None = OMITTED,
+        returning: bool = True,
         idempotency_key: str | None = None,
         timeout: Duration | None = None,
         **changes: Unpack[Changes],
@@ -195,7 +203,8 @@ class AsyncCollection(Generic[T]):
         The changes are `merge`, `set`, `add` (with `at_least` and `at_most`), `append`, `add_to_set` and `remove`. A
         stored document must match `where`. If there is none, they apply to `or_create`, which lives for `create_ttl`.
         """
-        return await self._write(self.ops.edit(key, ttl=ttl, if_match=if_match, **changes), idempotency_key, timeout)
+        op = self.ops.edit(key, ttl=ttl, if_match=if_match, **changes)
+        return await self._write(op, idempotency_key, timeout, returning)
 
     async def delete(
         self,
@@ -226,8 +235,8 @@ class AsyncCollection(Generic[T]):
         """
         return await self._sender.delete_in_steps(self.ops.delete(key, if_match=if_match), timeout, idempotency_key)
 
-    async def _write(self, op: Op, idempotency_key: str | None, timeout: Duration | None) -> Written[T]:
-        return await self._sender.write(requests.write(op), self._sender.settings.deadline(timeout), idempotency_key)
+    async def _write(self, op: Op, key: str | None, timeout: Duration | None, returning: bool = True) -> Written[T]:
+        return await self._sender.write(requests.write(op, returning), self._sender.settings.deadline(timeout), key)
 
     async def update(
         self,

@@ -73,6 +73,7 @@ class _Guarded(_Keyed, total=False):
 
 class _Write(_Guarded, total=False):
     ttl: Ttl | None
+    returning: bool
 
 
 class _Edit(_Write, Changes, total=False):

@@ -54,7 +54,7 @@ export class Rows {
   constructor(protected readonly client: Borough) {}
 
   async create(table: Table, row: Data): Promise<void> {
-    await table.put(String(row.id), row, { ifAbsent: true });
+    await table.put(String(row.id), row, { ifAbsent: true, return: false });
   }
 
   async find(table: Table, selection: Selection, page: Page): Promise<Data[]> {
