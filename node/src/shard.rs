@@ -141,7 +141,7 @@ impl Found {
                 }
             });
         self.bytes += document.as_ref().map_or(0, |document| document.body.len());
-        self.items.push(wire::ReadItem { document, cache_hit });
+        self.items.push(wire::ReadItem { document, cache_hit, locked: false });
         Ok(())
     }
 }

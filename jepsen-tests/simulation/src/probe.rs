@@ -46,7 +46,7 @@ impl Document {
 
     fn read_for(self, for_claim: bool) -> wire::DataRequest {
         let key = wire::DocumentKey { collection: self.collection, id: ID.to_owned(), sort: None };
-        self.request(Op::Read(wire::Read { keys: vec![key], freshness: None, for_claim }))
+        self.request(Op::Read(wire::Read { keys: vec![key], for_claim, ..Default::default() }))
     }
 
     pub fn scan(self, no_lease: bool) -> wire::DataRequest {

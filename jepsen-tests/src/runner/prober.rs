@@ -277,7 +277,7 @@ async fn ask_now(
         shard: target.shard,
         epoch: named,
         timeout_ms: u32::try_from(PATIENCE.as_millis()).unwrap_or(u32::MAX),
-        op: Some(Op::Read(wire::Read { keys: vec![document], freshness, for_claim: false })),
+        op: Some(Op::Read(wire::Read { keys: vec![document], freshness, ..Default::default() })),
         ..Default::default()
     };
     let key = key(target.shard);

@@ -466,7 +466,7 @@ impl Host for Leader {
         let answer = self
             .node
             .forwarder()
-            .read(shard, wire::Read { keys: vec![key], freshness: None, for_claim: true }, deadline)
+            .read(shard, wire::Read { keys: vec![key], for_claim: true, ..Default::default() }, deadline)
             .await;
         Ok(answer.map_err(|error| self.remote_fault(error))?.body.items.pop().and_then(|item| item.document))
     }

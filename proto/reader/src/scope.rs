@@ -85,7 +85,7 @@ impl<C: ReadContext> Reader<'_, C> {
         freshness: Option<wire::Freshness>,
     ) -> Result<Answer<wire::ReadReply>, ForwardError> {
         self.check_key(shard, key.collection, &key.id)?;
-        let read = wire::Read { keys: vec![key], freshness, for_claim: false };
+        let read = wire::Read { keys: vec![key], freshness, ..Default::default() };
         self.forwarder.read(shard, read, self.deadline).await
     }
 

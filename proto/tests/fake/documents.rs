@@ -52,8 +52,10 @@ impl Documents {
 
     fn read(&self, read: wire::Read) -> wire::ReadReply {
         let item = |key: &wire::DocumentKey| {
-            let document = self.documents.get(&place(key.collection, &key.id, key.sort.as_deref())).cloned();
-            wire::ReadItem { cache_hit: document.is_some(), document }
+            let locked = read.skips_locked && key.id.starts_with("locked");
+            let document = self.documents.get(&place(key.collection, &key.id, key.sort.as_deref()));
+            let document = document.filter(|_| !locked).cloned();
+            wire::ReadItem { cache_hit: document.is_some(), document, locked }
         };
         wire::ReadReply { items: read.keys.iter().map(item).collect() }
     }

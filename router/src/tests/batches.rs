@@ -39,6 +39,18 @@ async fn a_batch_answers_each_item_in_order() {
 }
 
 #[tokio::test]
+async fn a_batch_reads_its_locked_keys_again_one_by_one() {
+    let world = World::new().await;
+    let ids = Vec::from_iter((0..20).map(|n| if n % 5 == 0 { format!("locked{n}") } else { n.to_string() }));
+    for id in &ids {
+        world.put(&format!("/v1/users/{id}"), "{}").await;
+    }
+    let reply = world.send("POST", "/v1/users:batchGet", &[], json!({"ids": ids}).to_string()).await.json();
+    let found = reply["items"].as_array().unwrap().iter().map(|item| item["document"]["id"].clone());
+    assert_eq!(json!(Vec::from_iter(found)), json!(ids));
+}
+
+#[tokio::test]
 async fn a_batch_sends_one_request_for_each_shard() {
     let world = World::new().await;
     let ids: Vec<String> = (0..100).map(|n| n.to_string()).collect();

@@ -260,7 +260,7 @@ impl Way<'_> {
     }
 
     async fn read(&self, shard: ShardId, keys: Vec<wire::DocumentKey>) -> Result<Answer<wire::ReadReply>> {
-        let read = wire::Read { keys, freshness: self.freshness(shard), for_claim: false };
+        let read = wire::Read { keys, freshness: self.freshness(shard), ..Default::default() };
         self.seen(self.forwarder.read(shard, read, self.until).await)
     }
 

@@ -128,7 +128,7 @@ impl Shard {
                 let item = |key: &wire::DocumentKey| {
                     let document = borough_state::read(&*self.space, key, NOW_MS)
                         .unwrap_or_else(|error| panic!("memory: {error}"));
-                    wire::ReadItem { document, cache_hit: false }
+                    wire::ReadItem { document, ..Default::default() }
                 };
                 data_reply::Result::Read(wire::ReadReply { items: read.keys.iter().map(item).collect() })
             }

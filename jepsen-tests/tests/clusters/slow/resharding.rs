@@ -107,8 +107,7 @@ async fn hot_id(cluster: &Cluster) -> Result<()> {
         sort: None,
     };
     // One request in 16 is sampled, and any one of these has enough keys to make the id hot.
-    let read =
-        wire::data_request::Op::Read(wire::Read { keys: vec![key; 100], freshness: None, for_claim: false });
+    let read = wire::data_request::Op::Read(wire::Read { keys: vec![key; 100], ..Default::default() });
     for _ in 0..300 {
         forwarding::send(&nodes, 0, read.clone()).await?;
     }

@@ -55,6 +55,6 @@ pub async fn stale_read(
     get: impl Fn(&wire::DocumentKey) -> Option<wire::Document>,
 ) -> wire::ReadReply {
     sleep(Duration::from_millis(100)).await;
-    let item = |key| wire::ReadItem { document: get(key), cache_hit: false };
+    let item = |key| wire::ReadItem { document: get(key), ..Default::default() };
     wire::ReadReply { items: read.keys.iter().map(item).collect() }
 }

@@ -145,7 +145,8 @@ impl<'a> Forward<'a> {
             })
             .await);
         }
-        let request = |keys| Op::Read(wire::Read { keys, freshness: None, for_claim: read.for_claim });
+        let (for_claim, skips_locked) = (read.for_claim, read.skips_locked);
+        let request = |keys| Op::Read(wire::Read { keys, freshness: None, for_claim, skips_locked });
         let items = |answer| if let Answer::Read(reply) = answer { Ok(reply.items) } else { Err(mismatch()) };
         Ok(wire::ReadReply { items: self.scatter(&read.keys, |key| hash_id(&key.id), request, items).await? })
     }

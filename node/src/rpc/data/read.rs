@@ -5,6 +5,7 @@
 //! has asked for is complete, and is not repeated.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use borough_net::load::memory::{DOCUMENT_REPLY_BYTES, PAGE_EXCESS_BYTES, expected_of_query, page_bytes};
 use borough_proto::ClusterMap;
@@ -14,13 +15,16 @@ use borough_proto::wire::{self, Fault, FaultCode};
 use borough_query::planner::search::has_terms_of;
 use borough_state::index::Selector;
 use prost::Message as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::room::{Attempt, Cut, RequestMemory};
 use super::{barrier, merge, read_failed, read_time, with_deadline};
 use crate::node::Node;
 use crate::raft::Shortcuts;
-use crate::shard::{Moment, Shard, Wait};
+use crate::shard::{Moment, Shard, Wait, holders_of};
+
+/// How long a read that may skip locked keys waits for them. Nearly all transactions end sooner.
+const LOCK_PATIENCE: Duration = Duration::from_millis(20);
 
 /// The index of the last log entry that a read includes.
 type LogIndex = u64;
@@ -39,8 +43,34 @@ pub(super) fn bytes_of(items: &[wire::ReadItem]) -> usize {
     items.iter().map(wire::ReadItem::encoded_len).sum()
 }
 
-/// The documents under `keys`, after the read's barrier.
+/// The items for the keys of `read`, after its barrier.
 pub(super) async fn documents(
+    shard: &Shard,
+    read: &wire::Read,
+    wait: Wait,
+    room: &mut RequestMemory<'_>,
+    deadline: Instant,
+) -> Result<(Vec<wire::ReadItem>, LogIndex), Fault> {
+    let locks = &shard.machine.locks;
+    let holders = |keys| locks.holders(|table| holders_of(table, keys));
+    let may_skip = read.skips_locked && matches!(wait, Wait::ForOutcomes(_)) && locks.in_use();
+    if !may_skip || Box::pin(timeout(LOCK_PATIENCE, locks.resolved(&holders(&read.keys), true))).await.is_ok()
+    {
+        return all_documents(shard, &read.keys, wait, room, deadline).await;
+    }
+    let item = |key| {
+        let locked = holders(std::slice::from_ref(key)).iter().any(|&(_, writes)| writes);
+        wire::ReadItem { locked, ..Default::default() }
+    };
+    let mut items = Vec::from_iter(read.keys.iter().map(item));
+    let free = read.keys.iter().zip(&items).filter(|(_, item)| !item.locked).map(|(key, _)| key.clone());
+    let free = Vec::from_iter(free);
+    let (found, log_index) = all_documents(shard, &free, wait, room, deadline).await?;
+    items.iter_mut().filter(|item| !item.locked).zip(found).for_each(|(item, found)| *item = found);
+    Ok((items, log_index))
+}
+
+async fn all_documents(
     shard: &Shard,
     keys: &[wire::DocumentKey],
     wait: Wait,
@@ -76,7 +106,7 @@ impl Reading<'_> {
         room: &mut RequestMemory<'_>,
     ) -> Result<(Answer, LogIndex), Fault> {
         let wait = self.barrier(read.freshness).await?;
-        let (items, log_index) = documents(self.shard, &read.keys, wait, room, self.deadline).await?;
+        let (items, log_index) = documents(self.shard, &read, wait, room, self.deadline).await?;
         Ok((Answer::Read(wire::ReadReply { items }), log_index))
     }
 

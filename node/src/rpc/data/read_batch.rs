@@ -245,7 +245,7 @@ impl<'a> PendingGroup<'a> {
 impl<'a> Detached<'a> {
     pub(super) async fn answer(self, node: &Node) -> Completed<'a> {
         let Self { shard, epoch, arrived, mut waiting, next } = self;
-        let (keys, room, deadline) = (&waiting.read.keys, &mut waiting.room, waiting.deadline);
+        let (read, room, deadline) = (&waiting.read, &mut waiting.room, waiting.deadline);
         let reading = async {
             if matches!(next, Next::Barrier) {
                 let asking = shard.group.read_index_by_heartbeat();
@@ -254,10 +254,10 @@ impl<'a> Detached<'a> {
             }
             match next {
                 Next::Visible(items) => {
-                    with_deadline(deadline, shard.finish_read(keys, items)).await?.map_err(read_failed)
+                    with_deadline(deadline, shard.finish_read(&read.keys, items)).await?.map_err(read_failed)
                 }
                 Next::Barrier | Next::Read => {
-                    documents(&shard, keys, Wait::ForOutcomes(Clock::Leader), room, deadline).await
+                    documents(&shard, read, Wait::ForOutcomes(Clock::Leader), room, deadline).await
                 }
             }
         };

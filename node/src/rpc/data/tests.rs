@@ -23,6 +23,7 @@ use wire::data_reply::Result as Answer;
 use wire::data_request::Op;
 use wire::{FaultCode, OpStatus, Outcome};
 
+use super::read::documents;
 use super::{Origin, RequestMemory, allows_lease, read_failed, serve_write};
 use crate::base::config::{Config, EngineKind};
 use crate::base::opening::Progress;
@@ -42,7 +43,7 @@ const BODY: &str = "{\"n\":1}";
 
 fn read(shard: u32, ids: &[&str]) -> wire::DataRequest {
     let key = |id: &&str| wire::DocumentKey { collection: COLLECTION, id: (*id).to_owned(), sort: None };
-    let read = wire::Read { keys: ids.iter().map(key).collect(), freshness: None, for_claim: false };
+    let read = wire::Read { keys: ids.iter().map(key).collect(), ..Default::default() };
     wire::DataRequest { shard, timeout_ms: 20_000, op: Some(Op::Read(read)), ..Default::default() }
 }
 
@@ -381,7 +382,7 @@ fn an_embedded_router_reads_by_a_vouch_at_the_follower_and_by_a_lease_at_the_lea
                     if is_batch {
                         router.read_many(&[(ShardId(0), None)], |_| keys(), deadline).await;
                     } else {
-                        let read = wire::Read { keys: keys(), freshness: None, for_claim: false };
+                        let read = wire::Read { keys: keys(), ..Default::default() };
                         let _ = router.read(ShardId(0), read, deadline).await;
                     }
                 }
@@ -394,7 +395,7 @@ fn an_embedded_router_reads_by_a_vouch_at_the_follower_and_by_a_lease_at_the_lea
             // Longer than a lease.
             tokio::time::sleep(Duration::from_millis(600)).await;
             for router in &routers {
-                let read = wire::Read { keys: keys(), freshness: None, for_claim: false };
+                let read = wire::Read { keys: keys(), ..Default::default() };
                 let _ = router.read(ShardId(0), read, Instant::now() + Duration::from_secs(10)).await;
             }
             served_by("lease") > before
@@ -447,6 +448,28 @@ async fn a_full_disk_refuses_writes_only_where_the_shard_is_led() {
     let write = async |shard| written(&alone, shard, vec![put("a", BODY)]).await;
     assert_eq!(write(&alone.shard).await, Err(FaultCode::DiskFull));
     assert_eq!(write(&following).await, Err(FaultCode::NotLeader), "the leader may have room");
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lasting_lock_holds_up_only_its_own_key_if_the_reader_allows_that() {
+    let alone = Alone::start(Duration::from_millis(1)).await;
+    written(&alone, &alone.shard, vec![put("a", BODY), put("locked", BODY), put("b", BODY)]).await.unwrap();
+    let prepare = step_unit(wire::Txn { nonce: 1, expires_ms: u64::MAX }, wire::step::Kind::Prepare(1));
+    let prepare = wire::Unit { ops: vec![put("locked", "{}")], ..prepare };
+    alone.shard.group.propose(proposal(&command(1, vec![prepare]))).await.unwrap();
+    let found = async |skips_locked| {
+        let request = read(0, &["a", "locked", "none", "b"]);
+        let mut room = RequestMemory::new(&alone.node, &request, Origin::Network);
+        let Some(Op::Read(read)) = request.op else { unreachable!() };
+        let (read, deadline) =
+            (wire::Read { skips_locked, ..read }, Instant::now() + Duration::from_millis(250));
+        let reading = documents(&alone.shard, &read, Wait::ForOutcomes(Clock::Leader), &mut room, deadline);
+        let (items, _) = reading.await.ok()?;
+        Some(Vec::from_iter(items.iter().map(|item| (item.document.is_some(), item.locked))))
+    };
+    assert_eq!(found(true).await, Some(vec![(true, false), (false, true), (false, false), (true, false)]));
+    assert_eq!(found(false).await, None);
     alone.end().await;
 }
 

@@ -1,6 +1,7 @@
 //! `:batchGet`: the keys of each shard travel together.
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 
 use axum::body::Body;
 use axum::response::Response;
@@ -9,6 +10,7 @@ use borough_proto::data::document::put_presented;
 use borough_proto::limits::{BATCH_BYTES_MAX, BATCH_ITEMS_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{BatchKey, ReadKey, Record};
+use borough_proto::wire::data_request::Op;
 use borough_proto::wire::{self, CollectionInfo};
 use borough_query::Projection;
 use borough_query::planner::expansion::Expansion;
@@ -21,7 +23,7 @@ use http::StatusCode;
 use super::expand::{self, put_expanded};
 use crate::api::call::{Call, shard_of};
 use crate::auth::Right;
-use crate::http::answer::{Items, json, put_etag_json, put_json};
+use crate::http::answer::{Items, Trace, json, put_etag_json, put_json};
 use crate::http::json::{BatchGetBody, BatchGetKeysBody, KeyBody, Object};
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -116,44 +118,16 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
     for (position, wanted) in keys.iter().enumerate() {
         shards.entry(shard_of(&map, &wanted.key.id)?).or_default().push(position);
     }
-    let parts: Vec<(ShardId, &[usize])> = shards
+    let parts: Vec<Part<'_>> = shards
         .iter()
         .flat_map(|(&shard, positions)| positions.chunks(READ_KEYS_MAX).map(move |chunk| (shard, chunk)))
         .collect();
-    let asked: Vec<_> = parts.iter().map(|&(shard, _)| (shard, call.freshness(shard))).collect();
-    let of = |part: usize| match parts.get(part) {
-        Some((_, positions)) => {
-            positions.iter().filter_map(|&position| Some(keys.get(position)?.key.clone())).collect()
-        }
-        None => Vec::new(),
-    };
-    let answers = call.app.forwarder.read_many(&asked, of, call.deadline).await;
-    // That is no fault of single keys.
-    if let Some(limit) = call.memory.shortage() {
-        return Err(limit.into());
-    }
     let mut trace = call.trace();
     let mut got: Vec<Got> = keys.iter().map(|_| Got::Absent).collect();
-    for (&(_, positions), answer) in parts.iter().zip(answers) {
-        match answer {
-            Ok(answer) => {
-                trace.note(&answer);
-                for (&position, item) in positions.iter().zip(answer.body.items) {
-                    if let (Some(slot), Some(document)) = (got.get_mut(position), item.document) {
-                        *slot = Got::Document(document);
-                    }
-                }
-            }
-            Err(error) => {
-                trace.note_failed(&error);
-                let problem = Refusal::from(error).into_problem();
-                for &position in positions {
-                    if let Some(slot) = got.get_mut(position) {
-                        *slot = Got::Refused(problem.clone());
-                    }
-                }
-            }
-        }
+    let locked = read_parts(call, keys, &parts, &mut got, &mut trace).await?;
+    if !locked.is_empty() {
+        // Each now waits alone, so only its own item fails if its lock outlasts the deadline.
+        Box::pin(read_parts(call, keys, &locked, &mut got, &mut trace)).await?;
     }
     let mut expanded = Vec::new();
     // Before the documents lose the fields of their references.
@@ -188,6 +162,56 @@ async fn read(call: &Call<'_>, keys: &[Wanted<'_>], query: &Query) -> Result<Res
     let mut response = json(StatusCode::OK, items.finish(None));
     trace.write(response.headers_mut());
     Ok(response)
+}
+
+/// A shard, and the positions of the keys that one read asks it for.
+type Part<'a> = (ShardId, &'a [usize]);
+
+/// Fills in `got` for the keys of `parts`. Returns a part for each key that was left out of its own because it is locked.
+async fn read_parts<'a>(
+    call: &Call<'_>,
+    keys: &[Wanted<'_>],
+    parts: &[Part<'a>],
+    got: &mut [Got],
+    trace: &mut Trace,
+) -> Result<Vec<Part<'a>>, Refusal> {
+    let asked: Vec<_> = parts.iter().map(|&(shard, _)| (shard, call.freshness(shard))).collect();
+    let read = |part: usize, freshness| {
+        let positions = parts.get(part).map_or(&[][..], |&(_, positions)| positions);
+        let keys = positions.iter().filter_map(|&position| Some(keys.get(position)?.key.clone())).collect();
+        Op::Read(wire::Read { keys, freshness, for_claim: false, skips_locked: positions.len() > 1 })
+    };
+    let came = |_: &wire::ReadReply| Ok::<_, Infallible>(());
+    let Ok(answers) = call.app.forwarder.scatter(&asked, &[], read, came, call.deadline).await;
+    // That is no fault of single keys.
+    if let Some(limit) = call.memory.shortage() {
+        return Err(limit.into());
+    }
+    let mut locked = Vec::new();
+    for (&(shard, positions), answer) in parts.iter().zip(answers) {
+        match answer {
+            Ok(answer) => {
+                trace.note(&answer);
+                for (position, item) in positions.iter().zip(answer.body.items) {
+                    if item.locked {
+                        locked.push((shard, std::slice::from_ref(position)));
+                    } else if let (Some(slot), Some(document)) = (got.get_mut(*position), item.document) {
+                        *slot = Got::Document(document);
+                    }
+                }
+            }
+            Err(error) => {
+                trace.note_failed(&error);
+                let problem = Refusal::from(error).into_problem();
+                for &position in positions {
+                    if let Some(slot) = got.get_mut(position) {
+                        *slot = Got::Refused(problem.clone());
+                    }
+                }
+            }
+        }
+    }
+    Ok(locked)
 }
 
 pub(super) fn put_item(

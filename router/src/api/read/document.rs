@@ -42,7 +42,7 @@ pub async fn get(
     let read = |key| {
         call.app.forwarder.read(
             shard,
-            wire::Read { keys: vec![key], freshness, for_claim: false },
+            wire::Read { keys: vec![key], freshness, ..Default::default() },
             call.deadline,
         )
     };

@@ -128,7 +128,7 @@ pub async fn get(
     admit(call).await?;
     let shard = shard_of(&*call.map().await?, id)?;
     let key = wire::DocumentKey { collection: info.id, id: id.to_owned(), sort: sort.map(str::to_owned) };
-    let read = wire::Read { keys: vec![key], freshness: call.freshness(shard), for_claim: false };
+    let read = wire::Read { keys: vec![key], freshness: call.freshness(shard), ..Default::default() };
     let mut answer = call.app.forwarder.read(shard, read, call.deadline).await?;
     let mut trace = call.trace();
     trace.note(&answer);

@@ -102,7 +102,7 @@ impl Late<'_> {
     /// The round of each document, as shard 0 returns it.
     async fn read(&self) -> Result<Vec<u64>> {
         let keys = (0..DOCUMENTS).map(|id| self.key(id.to_string())).collect();
-        let read = Op::Read(wire::Read { keys, freshness: None, for_claim: false });
+        let read = Op::Read(wire::Read { keys, ..Default::default() });
         let Reply::Read(reply) = send(self.nodes, 0, read).await? else { bail!("not a read") };
         let round = |(id, item): (usize, wire::ReadItem)| {
             let document = item.document.context("no document")?;

@@ -90,7 +90,7 @@ impl Forwarder {
         deadline: Instant,
     ) -> Result<Vec<Ended>, E> {
         let read = |place: usize, freshness| {
-            data_request::Op::Read(wire::Read { keys: keys(place), freshness, for_claim: false })
+            data_request::Op::Read(wire::Read { keys: keys(place), freshness, ..Default::default() })
         };
         self.scatter(shards, &[], read, came, deadline).await
     }

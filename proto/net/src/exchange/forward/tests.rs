@@ -28,7 +28,7 @@ fn read_reply() -> Act {
 }
 
 fn read() -> wire::Read {
-    wire::Read { keys: vec![wire::DocumentKey::default()], freshness: None, for_claim: false }
+    wire::Read { keys: vec![wire::DocumentKey::default()], ..Default::default() }
 }
 
 fn fault(fault: Fault) -> Act {
