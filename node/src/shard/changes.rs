@@ -64,7 +64,7 @@ impl Shard {
         let (start, through) = (query.after.lowest(range), query.through.highest(range));
         let mut confirmed = wait.is_zero();
         if confirmed {
-            self.group.fresh_within(Duration::ZERO, deadline).await?;
+            self.catch_up(&query, deadline).await?;
         }
         let is_open_ended = through == u64::MAX && !wait.is_zero();
         let collection = query.filter.collection.filter(|_| is_open_ended && !query.filter.all);
@@ -88,7 +88,7 @@ impl Shard {
                 }
                 outcome if confirmed => break outcome,
                 _ => {
-                    self.group.fresh_within(Duration::ZERO, deadline).await?;
+                    self.catch_up(&query, deadline).await?;
                     confirmed = true;
                 }
             }
@@ -98,6 +98,17 @@ impl Shard {
             last: Some(range.last),
             ..page
         }))
+    }
+
+    /// Waits for every acknowledged write, and for the position of `query` if any replica can have given it out.
+    async fn catch_up(&self, query: &Query, deadline: Instant) -> Result<(), ShardReadError> {
+        let applied = self.group.fresh_within(Duration::ZERO, deadline).await?;
+        if query.after.highest(query.range) > self.open_header()?.end_of(applied) {
+            // A follower can apply an entry before the leader has applied and acknowledged it. Only the leader knows
+            // how far the log is committed.
+            self.group.read_index_by_heartbeat().await?;
+        }
+        Ok(())
     }
 
     fn started_after(&self, range: HashRange, position: u64) -> BTreeMap<u32, u64> {
@@ -155,5 +166,45 @@ impl Shard {
             return Err(ReadError::NotFresh("the replica was replaced by a snapshot".to_owned()).into());
         }
         Ok(load_header(&storage.space)?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use borough_proto::data::positions::Positions;
+    use borough_state::tests::put;
+
+    use super::*;
+    use crate::shard::tests::Alone;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_position_that_is_committed_but_not_applied_here_has_not_expired() {
+        let alone = Alone::start(Duration::from_millis(1)).await;
+        let (shard, scans) = (&alone.shard, Semaphore::new(1));
+        let read_after = async |index, wait| {
+            let mut query = Query::new(HashRange::ALL, wire::ReadChanges::default()).unwrap();
+            query.after = Positions::uniform(shard.machine.header().end_of(index));
+            let deadline = Instant::now() + Duration::from_secs(60);
+            shard.poll_changes(query, wait, &scans, deadline).await.unwrap().map(drop)
+        };
+        for wait in [Duration::ZERO, Duration::from_millis(100)] {
+            // Without memory, the next entry is committed but not applied.
+            let rooms = std::iter::repeat_with(|| alone.node.admission.apply_memory.room(None));
+            let taken = Vec::from_iter(rooms.take_while(|room| room.fits(1 << 20)));
+            let next = shard.group.state.applied() + 1;
+            let writing = alone.write(1, vec![put("a", &format!(r#"{{"a":"{}"}}"#, "x".repeat(1_000_000)))]);
+            let reading = async {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                assert_eq!(shard.group.state.applied() + 1, next);
+                read_after(next, wait).await
+            };
+            let releasing = async move {
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                drop(taken);
+            };
+            assert_eq!(tokio::join!(writing, reading, releasing).1, Ok(()));
+            assert!(matches!(read_after(next + 100, wait).await, Err(Unreadable::Expired { .. })));
+        }
+        alone.end().await;
     }
 }
