@@ -1,5 +1,7 @@
 //! The order in which a cluster's servers start, for `borough dev`, tests and benchmarks alike.
 
+use std::pin::pin;
+
 use anyhow::{Context, Result, bail};
 use borough_proto::wire;
 use borough_proto::wire::cluster_client::ClusterClient;
@@ -9,6 +11,7 @@ use super::Secure;
 use super::layout::was_removed;
 use super::server::{STEP_TIMEOUT, Server};
 use crate::init::{admin_token, channel};
+use crate::process::POLL;
 
 /// Starts the nodes, then the routers. A new cluster is initialised with `request`.
 ///
@@ -19,27 +22,45 @@ pub async fn start_servers(
     routers: Vec<&mut Server>,
     request: wire::InitRequest,
 ) -> Result<()> {
-    let (members, new): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.identity().is_ok());
-    let mut new = new.into_iter();
+    let (mut members, new): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| node.identity().is_ok());
+    let (mut new, mut started) = (new.into_iter(), Vec::new());
     if members.is_empty() {
         let first = new.next().context("a cluster needs at least one node")?;
         // There is nothing to join yet.
         let seeds = std::mem::take(&mut first.seeds);
         first.start().await?;
         first.seeds = seeds;
-        if let Err(error) = init(&first.addr, first.secure.as_ref(), request).await {
-            first.check_startup()?;
+        let (addr, secure) = (first.addr.clone(), first.secure.clone());
+        if let Err(error) = watching(&mut [&mut *first], init(&addr, secure.as_ref(), request)).await? {
             return Err(first.failure(&format!("failed to initialise the cluster: {error:#}")));
         }
+        started.push(first);
     }
     // Together, because they need each other for a quorum.
-    try_join_all(members.into_iter().map(restart)).await?;
+    try_join_all(members.iter_mut().map(|node| restart(node))).await?;
+    started.extend(members);
     // One at a time, so that node ids match directory numbers.
     for node in new {
-        node.join().await?;
+        watching(&mut started, node.join()).await??;
+        started.push(node);
     }
-    try_join_all(routers.into_iter().map(Server::start)).await?;
+    watching(&mut started, try_join_all(routers.into_iter().map(Server::start))).await??;
     Ok(())
+}
+
+/// Runs `step`, unless one of the `nodes` that it waits for fails. That failure explains more than the step's own.
+async fn watching<T>(nodes: &mut [&mut Server], step: impl Future<Output = Result<T>>) -> Result<Result<T>> {
+    let mut step = pin!(step);
+    loop {
+        let result = tokio::time::timeout(POLL, &mut step).await;
+        if !matches!(result, Ok(Ok(_))) {
+            let mut members = nodes.iter_mut().filter(|node| !was_removed(&node.data_dir));
+            members.try_for_each(|node| node.check_startup())?;
+        }
+        if let Ok(result) = result {
+            return Ok(result);
+        }
+    }
 }
 
 async fn restart(node: &mut Server) -> Result<()> {

@@ -129,15 +129,33 @@ fn a_node_that_the_cluster_has_removed_is_passed_over_even_without_its_directory
     assert_eq!(members(3), [1, 2, 3, 4, 5], "somebody has put another node there");
 }
 
+/// Why a cluster in `dir` fails to start, if its servers are the shell `script`.
+async fn failure_of(dir: &Path, script: &str) -> String {
+    let binary = dir.join("borough");
+    std::fs::write(&binary, format!("#!/bin/sh\n{script}\n")).unwrap();
+    std::fs::set_permissions(&binary, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    format!("{:#}", LocalCluster::start(Options::new(&binary, dir.join("data"))).await.unwrap_err())
+}
+
 #[tokio::test]
 async fn a_node_that_ends_at_once_is_reported_with_its_log() {
     let dir = tempfile::tempdir().unwrap();
-    let script = dir.path().join("borough");
-    std::fs::write(&script, "#!/bin/sh\necho \"cannot $1\" >&2\nexit 74\n").unwrap();
-    let mut permissions = std::fs::metadata(&script).unwrap().permissions();
-    std::os::unix::fs::PermissionsExt::set_mode(&mut permissions, 0o755);
-    std::fs::set_permissions(&script, permissions).unwrap();
-    let error = LocalCluster::start(Options::new(&script, dir.path().join("data"))).await.unwrap_err();
-    let text = format!("{error:#}");
+    let text = failure_of(dir.path(), "echo \"cannot $1\" >&2; exit 74").await;
     assert!(text.contains("74") && text.contains("cannot node"), "{text}");
+}
+
+#[tokio::test]
+async fn a_node_that_runs_out_of_files_is_reported_while_another_waits_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let first = layout::node_dir(&dir.path().join("data"), 1);
+    std::fs::create_dir_all(&first).unwrap();
+    std::fs::write(first.join("identity.json"), r#"{"clusterId":"c","node":1}"#).unwrap();
+    let script = r#"
+        mkdir -p "$3"
+        echo "{\"pid\":$$,\"addr\":\"\",\"admin\":\"\"}" > "$3/runtime.json"
+        until [ -e "$3/../node-2" ]; do sleep 0.01; done
+        case $3 in */node-1) echo 'Too many open files' >&2; esac
+        exec sleep 600"#;
+    let text = failure_of(dir.path(), script).await;
+    assert!(text.contains("node-1 ran out of file descriptors"), "{text}");
 }
