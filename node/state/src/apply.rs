@@ -333,7 +333,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
     fn apply_unit(&mut self, number: usize, unit: &wire::Unit) -> Result<wire::UnitReply, StoreError> {
         let Some(idempotency) = &unit.idempotency else { return self.attempt(unit) };
         match self.look_up_key(idempotency, txn::operation_count(unit))? {
-            KeyUse::First => {}
+            KeyUse::First => self.unit.has_new_id = self.writes_new_id(unit, idempotency),
             KeyUse::Undone => self.forget_key(idempotency)?,
             KeyUse::Repeat(kept) => return Ok(kept),
         }

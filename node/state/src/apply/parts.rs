@@ -120,6 +120,8 @@ pub(crate) struct UnitState {
     pub op: usize,
     /// The cross-shard transaction that the unit commits, for its change records.
     pub transaction: Option<u64>,
+    /// Whether its one document [cannot exist yet](super::Apply::writes_new_id).
+    pub has_new_id: bool,
     /// What the unit does to unique values.
     pub changes: Vec<wire::ValueChange>,
     /// The indexes that a rollback restores, if the unit has changed them.

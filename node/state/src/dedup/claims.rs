@@ -44,4 +44,13 @@ impl<V: View + ?Sized> Apply<'_, V> {
     pub(crate) fn joins_claim(&self, key: &wire::Idempotency) -> bool {
         key.with_claim && key.note.is_some() && self.header.has(Feature::CompactKeys)
     }
+
+    /// Whether `unit`, which is the first use of `key`, writes an id that needs no lookup. Its sender has generated that
+    /// random id for this one command, and tells nobody before the reply. A resend ends at its session or its key, and a
+    /// client's retry gets another id.
+    pub(crate) fn writes_new_id(&self, unit: &wire::Unit, key: &wire::Idempotency) -> bool {
+        let ([op], None) = (unit.ops.as_slice(), &unit.step) else { return false };
+        (self.joins_claim(key) && key.note.as_deref() == Some(op.id.as_bytes()))
+            || defect::has(Defect::ChosenIdUnchecked)
+    }
 }

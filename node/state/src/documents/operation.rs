@@ -110,7 +110,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let is_valid = slot <= SLOT_MAX && is_well_formed(&op.id, op.sort.as_deref());
         let action = op.action.as_ref().filter(|_| is_valid).ok_or_else(|| status(OpStatus::Unspecified))?;
         let key = keys::document_key(op.collection, &op.id, op.sort.as_deref());
-        let old = self.stored(&key)?;
+        let old = if self.unit.has_new_id { None } else { self.stored(&key)? };
         *touched_bytes += old.as_ref().map_or(0, |record| record.body.len());
         let live = old.as_ref().filter(|record| record.is_visible(self.header.time_ms));
         let format = self.header.format;

@@ -68,6 +68,8 @@ pub enum Defect {
     ExpireByKeyTime,
     /// The filter of recent idempotency keys ignores those that were stored before a restart, a snapshot or a split.
     FilterStartsEmpty,
+    /// Apply takes an id for new although its caller has chosen it.
+    ChosenIdUnchecked,
     /// Apply takes a unique value of its own shard without looking for another owner (I13).
     OwnClaimUnchecked,
     /// A local split leaves half of the documents out of its seeds (I16).
@@ -178,6 +180,7 @@ mod chosen {
         ("copy-without-claim", Defect::CopyWithoutClaim),
         ("expire-by-key-time", Defect::ExpireByKeyTime),
         ("filter-starts-empty", Defect::FilterStartsEmpty),
+        ("chosen-id-unchecked", Defect::ChosenIdUnchecked),
         ("own-claim-unchecked", Defect::OwnClaimUnchecked),
         ("seed-loses-documents", Defect::SeedLosesDocuments),
         ("list-by-map", Defect::ListByMap),

@@ -1,4 +1,4 @@
-//! The shortcuts of format 8: one record for a write and its claim, periods, and the filter of recent keys.
+//! The shortcuts of format 8: one record for a write and its claim, periods, the filter of recent keys, and new ids.
 
 use borough_node_storage::fault::defect::{Defect, PLANTED};
 use borough_proto::data::idempotency::RANDOM_PREFIX;
@@ -123,6 +123,7 @@ fn check(steps: Vec<Step>) -> Result<(), TestCaseError> {
         }
         if let Some(request) = request {
             let first = cluster.run(&request);
+            prop_assert_ne!(first.1, 0, "the write has failed");
             done.push((cluster.now_ms, request, first));
         }
     }
@@ -145,7 +146,8 @@ proptest! {
 
 #[test]
 fn that_fails_with_a_defect_in_any_shortcut() {
-    for defect in [Defect::CopyWithoutClaim, Defect::ExpireByKeyTime, Defect::FilterStartsEmpty] {
+    use Defect::{ChosenIdUnchecked, CopyWithoutClaim, ExpireByKeyTime, FilterStartsEmpty};
+    for defect in [CopyWithoutClaim, ExpireByKeyTime, FilterStartsEmpty, ChosenIdUnchecked] {
         let config =
             Config { cases: 2000, max_shrink_iters: 0, failure_persistence: None, ..Config::default() };
         let mut runner =
@@ -157,12 +159,12 @@ fn that_fails_with_a_defect_in_any_shortcut() {
     }
 }
 
-/// Counts the lookups of idempotency records.
+/// Counts the lookups of idempotency records and documents.
 struct Counting<'a>(&'a Shard, std::cell::Cell<usize>);
 
 impl View for Counting<'_> {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.1.update(|count| count + usize::from(key[0] == keys::IDEMPOTENCY));
+        self.1.update(|count| count + usize::from([keys::IDEMPOTENCY, keys::DOCUMENT].contains(&key[0])));
         self.0.view.get(key)
     }
 
@@ -183,6 +185,19 @@ fn a_new_key_with_the_time_costs_one_record_and_no_lookup() {
         let found = [view.1.get(), stored(&shard, keys::IDEMPOTENCY), stored(&shard, keys::IDEMPOTENCY_AGE)];
         assert_eq!(found, [lookups, 10, ages]);
     }
+}
+
+#[test]
+fn a_resend_leaves_a_generated_id_alone_even_after_its_key_was_evicted() {
+    let mut shard = Shard::default();
+    let session = Some(wire::Session { id: 1, sequence: 1, acknowledged: 0 });
+    let units = vec![creation(&timed(START_MS, 1), "a")];
+    let create = wire::Command { format: format::CURRENT, session, ..command(START_MS, units) };
+    shard.apply(create.clone());
+    sweep(&mut shard, KeyLimits::evicting(0), START_MS);
+    assert_eq!(shard.header().idempotency_records, 0);
+    assert!(shard.apply(create).units[0].replayed);
+    assert_eq!(shard.header().documents, 1);
 }
 
 #[test]
