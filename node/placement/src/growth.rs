@@ -14,7 +14,7 @@ use borough_proto::{GroupId, NodeId, ShardId};
 use super::balance::{self, Standing};
 use super::catalog::operations::{is_open, is_unfinished};
 use super::catalog::reshard::is_reshard;
-use super::observe::Observed;
+use super::observe::{Health, Observed};
 use super::{plan, progress};
 use crate::PlacementConfig;
 use crate::operations::reshard;
@@ -32,7 +32,9 @@ pub fn describe(
 ) -> Option<Growth> {
     let map = catalog.map.as_ref()?;
     let recent = recent(catalog, settings.settle, now_ms);
-    let nodes = new_nodes(map, &recent);
+    let mut nodes = new_nodes(map, &recent);
+    // A dead node has no replicas either, once they have been replaced.
+    nodes.retain(|&node| observed.health(NodeId(node)) != Health::Down);
     if nodes.is_empty() {
         return None;
     }

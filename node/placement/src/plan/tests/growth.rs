@@ -190,3 +190,12 @@ fn a_growth_says_why_it_waits_after_a_failed_split() {
     assert_eq!((shown.bytes_done, shown.seconds_left), (0, None));
     assert!(shown.waits.unwrap().contains("has failed"));
 }
+
+#[test]
+fn a_dead_node_without_replicas_is_not_a_new_one() {
+    let mut site = Site::of(3);
+    [4, 5].into_iter().for_each(|node| site.join(node));
+    let mut observed = site.observed();
+    observed.lose(NodeId(4));
+    assert_eq!(growth::describe(&site.catalog, &observed, &site.settings, site.now_ms).unwrap().nodes, [5]);
+}
