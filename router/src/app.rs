@@ -13,8 +13,10 @@ use borough_net::metrics::{Process, recorder};
 use borough_proto::ShardId;
 use borough_proto::cluster::format;
 use borough_proto::rest::error::ProblemType;
+use borough_proto::rest::suggestion::Suggestion;
 use borough_proto::wire::ReadReply;
 use http::{HeaderMap, HeaderValue};
+use quick_cache::sync::Cache;
 use tokio::sync::{Mutex, Semaphore};
 
 use self::catalog::Catalog;
@@ -48,6 +50,8 @@ mod shared_reads;
 
 /// The memory budget of a router by itself, where the machine's memory is unknown.
 const MEMORY_BYTES_DEFAULT: usize = 1 << 30;
+/// The entries of each cache of advice.
+const ADVICE_MAX: usize = 256;
 
 /// What all requests share.
 pub struct App {
@@ -73,6 +77,10 @@ pub struct App {
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
+    /// For the statistics: a guessed index and a period, with the index that a sample has made of it.
+    pub suggestions: Cache<(String, u64), Suggestion>,
+    /// An operation and a second, with the reason why it cannot finish its build.
+    pub blocked_builds: Cache<(u64, u64), Option<String>>,
     /// The listener's permits, once it exists.
     pub free_connections: OnceLock<Arc<Semaphore>>,
     pub log: RequestLog,
@@ -128,6 +136,8 @@ impl App {
             shared_reads: SharedReads::default(),
             refreshes: Refreshes::default(),
             pulls: Pulls::default(),
+            suggestions: Cache::new(ADVICE_MAX),
+            blocked_builds: Cache::new(ADVICE_MAX),
             free_connections: OnceLock::new(),
             draining: AtomicBool::new(false),
             in_flight: AtomicUsize::new(0),

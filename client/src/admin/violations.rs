@@ -15,6 +15,7 @@ use borough_proto::limits::ARRAY_ELEMENTS_MAX;
 use borough_proto::rest::http_api::{BatchKey, IndexDefinition, ReferenceDefinition};
 use borough_proto::text::escape;
 use borough_proto::wire::{CollectionInfo, IndexInfo};
+use borough_query::index::census::Census;
 use borough_query::index::definition::define_index;
 use borough_query::index::reference::{Unfit, distinct_keys, hidden_keys};
 use borough_query::index::row::{BadValue, Source, claim_key, rows};
@@ -33,6 +34,8 @@ use crate::queries::search::SearchPage;
 
 /// A search ends once it has this many findings.
 const FINDINGS_MAX: usize = 200;
+/// The documents that are named if the index has the wrong type.
+const EXAMPLES_MAX: usize = 5;
 /// The documents that are named for one duplicate value.
 const OWNERS_MAX: usize = 20;
 const VALUE_CHARS_MAX: usize = 300;
@@ -50,7 +53,7 @@ const UNREAD_WAIT: Duration = Duration::from_secs(10);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Violations {
-    /// Each names a value and the documents that have it.
+    /// Each names a value and the documents that have it. If an index has the wrong type, the first names the right one.
     pub findings: Vec<String>,
     /// Whether the search has ended early, because it had found so many.
     pub is_partial: bool,
@@ -144,10 +147,14 @@ impl Admin {
         let format = self.whoami().await?.data_format.unwrap_or(format::CURRENT);
         let index = define_index(definition.clone(), format);
         let (mut found, mut repeats) = (Violations::default(), Repeats::new(VALUES_MAX));
+        let mut census = Census::new(&index);
         'passes: loop {
             let mut pages = self.pages(collection);
             while let Some(page) = pages.try_next().await? {
                 for document in &page.items {
+                    if repeats.is_first_pass() {
+                        census.add(source(document));
+                    }
                     match unique_values(&index, document) {
                         Ok(values) => values.iter().for_each(|value| repeats.add(value)),
                         Err(BadValue(position)) if repeats.is_first_pass() => {
@@ -166,6 +173,12 @@ impl Admin {
             if !repeats.next_pass() {
                 break;
             }
+        }
+        if let Some(objection) = census.objection() {
+            // More examples would only hide it.
+            found.is_partial |= found.findings.len() > EXAMPLES_MAX;
+            found.findings.truncate(EXAMPLES_MAX);
+            found.findings.insert(0, objection);
         }
         if !repeats.repeated.is_empty() {
             found.findings.extend(self.duplicates(collection, &index, &repeats).await?);

@@ -34,7 +34,7 @@ pub use data::{
     Matches, PatchArgs, PutArgs, QuotaArgs, UpdateArgs, UpdateManyArgs, WriteArgs,
 };
 pub(crate) use data::{quota, ttl};
-pub use diagnose::{DoctorArgs, EventsArgs, HotArgs};
+pub use diagnose::{DoctorArgs, EventsArgs, HotArgs, QueriesArgs};
 pub use generate::{GenerateCommand, Service};
 pub use indexes::{CountArgs, CreateIndexArgs, IndexCommand, QueryArgs};
 pub use migrate::{MigrateCommand, MigrationArgs};
@@ -240,6 +240,8 @@ pub enum ClusterCommand {
     Events(EventsArgs),
     /// Show the most used keys
     Hot(HotArgs),
+    /// Show the queries that took the most time, and the indexes that would help
+    Queries(QueriesArgs),
     /// Spread replicas and leaders evenly over the nodes
     Rebalance(RebalanceArgs),
     /// Change the number of replicas of every shard

@@ -1,16 +1,42 @@
 //! Turns client errors into advice in terms of commands and flags.
 
-use borough_client::{Error, ProblemType};
+use borough_client::Error;
+use borough_launch::shell::quoted;
 use borough_net::http_client::BadCertificate;
+use borough_proto::rest::http_api::{IndexDefinition, IndexScope};
 
 const CHECK_ADDRESS: &str = "check that --router or BOROUGH_ROUTER points at a running router";
 
 /// The error with its causes, and a hint if there is an obvious next step.
 pub fn explain(error: &anyhow::Error) -> String {
-    match error.chain().find_map(|cause| cause.downcast_ref::<Error>()).and_then(hint) {
+    let cause = error.chain().find_map(|cause| cause.downcast_ref::<Error>());
+    match cause.and_then(|cause| index_hint(cause).or_else(|| hint(cause).map(str::to_owned))) {
         Some(hint) => format!("{error:#}\nhint: {hint}"),
         None => format!("{error:#}"),
     }
+}
+
+/// The command that creates a suggested index.
+pub fn index_command(collection: &str, name: &str, index: &IndexDefinition) -> String {
+    let mut words = Vec::from(["borough", "index", "create", collection, name].map(str::to_owned));
+    for field in &index.fields {
+        let options =
+            [(field.ignore_case, ":ignore-case"), (field.array, ":array"), (field.descending, ":desc")];
+        let options =
+            String::from_iter(options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text));
+        words.push(format!("--field={}", quoted(&format!("{}:{}{options}", field.field, field.kind))));
+    }
+    words.extend((index.scope == IndexScope::Partition).then(|| "--scope=partition".to_owned()));
+    words.join(" ") + " --wait"
+}
+
+fn index_hint(error: &Error) -> Option<String> {
+    let Error::Invalid(refusal) = error else { return None };
+    let problem = &refusal.problem;
+    let (collection, name) = (problem.collection.as_ref()?, problem.suggested_name.as_ref()?);
+    let command = index_command(collection, name, problem.suggested_index.as_ref()?);
+    let scan = if problem.can_scan { "; to read the whole collection, add --scan" } else { "" };
+    Some(format!("to create the index, run `{command}`{scan}"))
 }
 
 fn hint(error: &Error) -> Option<&'static str> {
@@ -32,15 +58,13 @@ fn hint(error: &Error) -> Option<&'static str> {
         // If the router has answered, its address is right.
         Error::DeadlineExceeded { last: Some(last), .. } => return hint(last),
         Error::DeadlineExceeded { .. } | Error::NotBorough(_) => CHECK_ADDRESS,
-        Error::Invalid(refusal) if refusal.problem.can_scan => {
-            "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`; \
-             to read the whole collection, add --scan"
+        // The index serves only a changed query, or an older data format keeps it out of `suggestedIndex`.
+        Error::Invalid(refusal) if refusal.problem.detail.contains("create it with PUT") => {
+            "to create the index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
         }
+        Error::Invalid(refusal) if refusal.problem.can_scan => "to read the whole collection, add --scan",
         Error::Invalid(refusal) if refusal.problem.needs_query => {
             "`borough query COLLECTION --filter ... --scan` needs no index, and counts with --total-size"
-        }
-        Error::Invalid(refusal) if refusal.problem.kind == ProblemType::NoIndex.urn() => {
-            "to create an index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
         }
         Error::Invalid(refusal) => match (refusal.problem.status, refusal.problem.field.as_deref()) {
             (404, Some("sort")) => "leave out --sort",

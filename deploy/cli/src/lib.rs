@@ -27,7 +27,7 @@ mod testing;
 mod text;
 
 use cli::{Cli, ClusterCommand, Command};
-use commands::cluster::{check, events, hot_keys, operations, repair_time, revive, status};
+use commands::cluster::{check, events, hot_keys, operations, queries, repair_time, revive, status};
 use commands::data::{aggregate, documents, import, many, query, watch};
 use commands::schema::{apply, collections, indexes, references, subscriptions};
 use commands::{backup, bench, cert, cluster, dev, doctor, generate, pid1, sink, tokens};
@@ -168,6 +168,7 @@ fn plan(command: Command) -> Result<Plan, Failure> {
         Command::Cluster(ClusterCommand::Check(args)) => failing(check::check(args)),
         Command::Cluster(ClusterCommand::Events(args)) => failing(events::run(args)),
         Command::Cluster(ClusterCommand::Hot(args)) => failing(hot_keys::run(args)),
+        Command::Cluster(ClusterCommand::Queries(args)) => failing(queries::run(args)),
         Command::Cluster(ClusterCommand::Rebalance(args)) => failing(operations::rebalance(args)),
         Command::Cluster(ClusterCommand::Pause(args)) => failing(operations::pause(args)),
         Command::Cluster(ClusterCommand::Resume(args)) => failing(operations::resume(args)),

@@ -91,6 +91,7 @@ fn may_call(role: Role, path: &str) -> bool {
         "Backup/Call" => &[Role::Admin, Role::Backup],
         "Changes/Call" => &[Role::Router, Role::Client, Role::Admin],
         "Traffic/Diagnose" | "Traffic/HotKeys" | "Traffic/ClaimRefresh" => &[Role::Router],
+        "Traffic/AddQueryCosts" | "Traffic/ListQueryCosts" => &[Role::Router],
         "Events/List" | "Markers/Append" => &[Role::Router],
         "Data/Exchange" => &[Role::Router, Role::Client],
         "Cluster/Operate"

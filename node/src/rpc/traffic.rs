@@ -1,9 +1,10 @@
-//! The gRPC service for diagnostics, hot keys, refresh claims and cache warming.
+//! The gRPC service for diagnostics, hot keys, costly queries, refresh claims and cache warming.
 
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use borough_net::metrics::recorder;
+use borough_net::query_costs::QueryCosts;
 use borough_proto::{NodeId, ShardId, wire};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
@@ -23,11 +24,12 @@ type Reply<T> = Result<Response<T>, Status>;
 pub struct TrafficService {
     node: Arc<Node>,
     warming: Arc<Semaphore>,
+    query_costs: QueryCosts,
 }
 
 impl TrafficService {
     pub fn new(node: Arc<Node>) -> Self {
-        Self { node, warming: Arc::new(Semaphore::new(WARMING_MAX)) }
+        Self { node, warming: Arc::new(Semaphore::new(WARMING_MAX)), query_costs: QueryCosts::default() }
     }
 }
 
@@ -52,6 +54,15 @@ impl wire::traffic_server::Traffic for TrafficService {
         let (traffic, now) = (Arc::clone(&self.node.admission.traffic), Instant::now());
         let keys = blocking::run(move || traffic.hot_keys.hottest(now)).await.map_err(internal)?;
         Ok(Response::new(wire::HotKeysReply { keys }))
+    }
+
+    async fn add_query_costs(&self, request: Request<wire::QueryCosts>) -> Reply<wire::QueryCostsAdded> {
+        self.query_costs.merge(request.get_ref(), Instant::now());
+        Ok(Response::new(wire::QueryCostsAdded {}))
+    }
+
+    async fn list_query_costs(&self, _: Request<wire::QueryCostsRequest>) -> Reply<wire::QueryCosts> {
+        Ok(Response::new(self.query_costs.copy(Instant::now())))
     }
 
     async fn claim_refresh(&self, request: Request<wire::RefreshClaim>) -> Reply<wire::RefreshClaimReply> {

@@ -13,6 +13,8 @@ pub mod listen;
 pub mod load;
 pub mod metrics;
 #[cfg(feature = "exchange")]
+pub mod query_costs;
+#[cfg(feature = "exchange")]
 pub mod reload;
 #[cfg(feature = "exchange")]
 pub mod tls;

@@ -69,17 +69,18 @@ impl Pace {
 }
 
 pub(super) fn too_slow(selection: &Selection) -> Problem {
-    let excess = "reads many rows and needs more time than its deadline (Borough-Timeout-Ms) allows";
-    Problem::invalid(ProblemType::QueryTooCostly, with_advice(selection, excess))
+    too_costly(selection, "reads many rows and needs more time than its deadline (Borough-Timeout-Ms) allows")
 }
 
 /// Adds the index to create, if one would help.
-pub(super) fn with_advice(selection: &Selection, excess: &str) -> Invalid {
+pub(super) fn too_costly(selection: &Selection, excess: &str) -> Problem {
     let detail = match &selection.advice {
         Some(advice) => format!("{excess}; it {advice}"),
         None => format!("{excess}; narrow the filter"),
     };
-    Invalid::new(if selection.sorts() { "orderBy" } else { "filter" }, detail)
+    let invalid = Invalid::new(if selection.sorts() { "orderBy" } else { "filter" }, detail);
+    Problem::invalid(ProblemType::QueryTooCostly, invalid)
+        .suggesting(selection.suggestion.as_deref().cloned())
 }
 
 #[cfg(test)]

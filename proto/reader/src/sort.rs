@@ -12,7 +12,7 @@ use borough_query::index::row::Source;
 use borough_query::planner::search::{Best, Selection, rounded_up};
 use tokio::time::Instant;
 
-use super::pace::{Pace, too_slow, with_advice};
+use super::pace::{Pace, too_costly, too_slow};
 use super::select::too_much_skip;
 use super::{ForwardError, ReadContext, Reader, Selected};
 
@@ -130,8 +130,7 @@ fn too_many_rows(selection: &Selection) -> Problem {
         "needs more than the {SORT_ROWS_MAX} rows or {} MiB of documents that a query may sort",
         SORT_BYTES_READ_MAX >> 20
     );
-    let invalid = with_advice(selection, &excess).limit(SORT_ROWS_MAX as usize);
-    Problem::invalid(ProblemType::QueryTooCostly, invalid)
+    too_costly(selection, &excess).over(SORT_ROWS_MAX as usize)
 }
 
 /// The refusal of a page that would end between two long values that start alike. `document` has one of them.

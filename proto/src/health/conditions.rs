@@ -36,8 +36,9 @@ pub fn without_ids(text: &str) -> &str {
 
 /// How many documents block an index build that `waits` for this reason. It goes by the wording, like [`without_ids`].
 pub fn documents_to_repair(waits: &str) -> Option<u64> {
-    let (count, phrase) = without_ids(waits).split_once(' ')?;
-    count.parse().ok().filter(|_| [DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_REPAIR].contains(&phrase))
+    let shown = without_ids(waits);
+    let before = shown.strip_suffix(DOCUMENT_NEEDS_REPAIR).or(shown.strip_suffix(DOCUMENTS_NEED_REPAIR))?;
+    before.split_whitespace().next_back()?.parse().ok()
 }
 
 /// A kind of condition.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::health::build_info::Build;
-use crate::rest::http_api::EmbeddedRouter;
+use crate::rest::http_api::{EmbeddedRouter, IndexDefinition};
 
 /// The most keys that a node or router reports as hot.
 pub const HOT_KEYS_MAX: usize = 64;
@@ -40,12 +40,15 @@ pub struct HotKey {
     pub writes_per_second: f64,
 }
 
-/// The queries and aggregates that have recently scanned or sorted, as one router has seen them.
+/// The cluster's recent aggregates, and the queries that were slow, scanned or sorted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueryShapes {
     /// The greatest `totalMs` first.
     pub items: Vec<QueryShape>,
+    /// Nodes that did not respond.
+    #[serde(default)]
+    pub unreachable: Vec<u64>,
 }
 
 /// Requests that differ only in their values.
@@ -60,6 +63,10 @@ pub struct QueryShape {
     pub scanned: bool,
     /// The nodes sorted the matches.
     pub sorted: bool,
+    /// The index that found the matches.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub index: Option<String>,
     pub requests: u64,
     pub rows_read: u64,
     pub total_ms: u64,
@@ -67,6 +74,14 @@ pub struct QueryShape {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub advice: Option<String>,
+    /// The definition of that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = IndexDefinition, required = false))]
+    pub suggested_index: Option<IndexDefinition>,
+    /// A free name for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub suggested_name: Option<String>,
 }
 
 /// What `borough doctor` checks besides the cluster status.

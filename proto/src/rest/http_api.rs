@@ -35,7 +35,8 @@ mod update;
 mod upgrade;
 
 pub use access::{
-    CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, Whoami, check_token_name,
+    CreatedToken, Grant, TOKEN_PREFIX, Token, TokenList, TokenRequest, UsableCollection, Whoami,
+    check_token_name,
 };
 pub use aggregate::{AggregateItem, AggregateReply, AggregateRequest, Aggregation};
 pub use changes::{ChangeOptions, Images};

@@ -8,3 +8,4 @@ pub mod invalid;
 #[cfg(feature = "openapi")]
 pub mod openapi;
 pub mod place;
+pub mod suggestion;

@@ -134,7 +134,7 @@ pub async fn dispatch(call: &Call<'_>, target: &Target<'_>, body: &mut Body) -> 
         Target::SetReplicas => Box::pin(operations::set_replicas(call, body)).await,
         Target::Upgrade => Box::pin(operations::upgrade(call)).await,
         Target::HotKeys => Box::pin(diagnostics::hot_keys(call)).await,
-        Target::QueryShapes => diagnostics::query_shapes(call),
+        Target::QueryShapes => Box::pin(diagnostics::query_shapes(call)).await,
         Target::Diagnostics => Box::pin(diagnostics::diagnostics(call)).await,
         Target::Findings => Box::pin(health::findings(call)).await,
         Target::Events => Box::pin(health::events(call)).await,

@@ -1,5 +1,6 @@
 //! Queries in a URL, counts and sizes, and the planning and reading that they share with `:query`.
 
+pub mod advice;
 pub mod list;
 pub mod page_token;
 pub mod search;
@@ -9,7 +10,7 @@ use borough_net::exchange::{Answer, ForwardError, Why};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::wire::{self, CollectionInfo};
 use borough_proto::{ClusterMap, ShardId};
-use borough_query::planner::search::UrlQuery;
+use borough_query::planner::search::{Selection, UrlQuery};
 use borough_reader::{ReadContext, Reader, Selected};
 use http::StatusCode;
 
@@ -125,7 +126,8 @@ pub async fn page(
     let map = call.map().await?;
     let mut reader = reader(call, &map);
     let listed = reader.select(&selection).await;
-    let Selected { found, warnings, .. } = listed.map_err(|error| planner.explain(error))??;
+    record(call, info, query, &selection, reader.context.rows_read).await;
+    let Selected { found, warnings, .. } = planner.result(listed).await?;
     let mut page = Page::new(reader.context.trace, query);
     page.warnings = warnings;
     page.extend(found.documents);
@@ -148,8 +150,13 @@ pub async fn count(call: &Call<'_>, info: &CollectionInfo) -> Result<Response, R
     let map = call.map().await?;
     let mut reader = reader(call, &map);
     let count = reader.count(info.id, plan.as_deref()).await;
-    let count =
-        count.map_err(|error| if plan.is_some() { planner.explain(error) } else { error.into() })??;
+    let count = match &plan {
+        Some(plan) => {
+            record(call, info, &query, plan, reader.context.rows_read).await;
+            planner.result(count).await?
+        }
+        None => count??,
+    };
     let mut response = json_value(StatusCode::OK, &count);
     reader.context.trace.write(response.headers_mut());
     Ok(response)
@@ -166,6 +173,14 @@ pub async fn size(call: &Call<'_>, info: &CollectionInfo, id: Option<&str>) -> R
     let mut response = json_value(StatusCode::OK, &reader.size(info, id).await?);
     reader.context.trace.write(response.headers_mut());
     Ok(response)
+}
+
+async fn record(call: &Call<'_>, info: &CollectionInfo, query: &Query, selection: &Selection, rows: u64) {
+    if advice::is_costly(call, selection)
+        && let Some(shape) = in_url(query).shape(&call.app.forwarder.watch().map(), info, selection)
+    {
+        Box::pin(advice::record(call, shape, selection, rows)).await;
+    }
 }
 
 fn in_url(query: &Query) -> UrlQuery<'_> {
@@ -201,7 +216,20 @@ impl<P, F: Fn() -> Result<P, Problem>> Planner<'_, F> {
         }
         // If the catalog is unreachable, the cached map still gives the most useful error.
         let _ = Box::pin(self.call.app.catalog.catch_up(self.call.arrived, self.call.deadline)).await;
-        Ok((self.plan)()?)
+        self.confirmed((self.plan)()).await
+    }
+
+    /// The result of the query's reads.
+    pub async fn result<T>(&self, read: Result<Result<T, Problem>, ForwardError>) -> Result<T, Refusal> {
+        self.confirmed(read.map_err(|error| self.explain(error))?).await
+    }
+
+    async fn confirmed<T>(&self, result: Result<T, Problem>) -> Result<T, Refusal> {
+        let problem = match result {
+            Ok(value) => return Ok(value),
+            Err(problem) => problem,
+        };
+        Err(Box::pin(advice::confirm(self.call, self.info, problem)).await.into())
     }
 
     /// Finds the real cause of `error`: nodes report an index that was deleted during the query as an unknown collection.

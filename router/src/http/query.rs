@@ -26,6 +26,7 @@ pub enum Param {
     Reverse,
     ValidateOnly,
     Force,
+    Collections,
     /// Where it is allowed, unknown parameters are fields to compare.
     Filter,
     OrderBy,
@@ -52,6 +53,7 @@ impl Param {
             Self::Reverse => "reverse",
             Self::ValidateOnly => "validateOnly",
             Self::Force => "force",
+            Self::Collections => "collections",
             Self::Filter => "filter",
             Self::OrderBy => "orderBy",
             Self::From => "from",
@@ -89,6 +91,8 @@ pub struct Query {
     pub validate_only: bool,
     /// Split a shard even if that would not help.
     pub force: bool,
+    /// Also list the collections that the caller may use.
+    pub collections: bool,
     pub filter: String,
     pub order_by: String,
     /// `FIELD=VALUE` parameters.
@@ -115,6 +119,7 @@ impl Default for Query {
             reverse: false,
             validate_only: false,
             force: false,
+            collections: false,
             filter: String::new(),
             order_by: String::new(),
             equal: Vec::new(),
@@ -211,6 +216,7 @@ impl Query {
             Param::Filter => self.filter = value,
             Param::OrderBy => self.order_by = value,
             Param::Keys => self.keys = boolean("keys", &value)?,
+            Param::Collections => self.collections = boolean("collections", &value)?,
             Param::Full => self.full = boolean("full", &value)?,
             Param::Reverse => self.reverse = boolean("reverse", &value)?,
             Param::ValidateOnly => self.validate_only = boolean("validateOnly", &value)?,

@@ -2,3 +2,4 @@
 
 pub mod audit;
 pub mod request_log;
+pub mod slow_queries;

@@ -1,8 +1,6 @@
 //! Logs slow and failed requests, and starts the spans of sampled ones. Both name the route and never the
 //! path, because ids can be personal data.
 
-mod shapes;
-
 use std::num::NonZeroU32;
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -16,7 +14,7 @@ use governor::{DefaultDirectRateLimiter, Quota, RateLimiter};
 use http::request::Parts;
 use tokio::time::Instant;
 
-use self::shapes::Shapes;
+use super::slow_queries::SlowQueries;
 use crate::metrics::Route;
 use crate::routes::Spec;
 
@@ -29,7 +27,7 @@ pub struct ShapeSlot(OnceLock<QueryShape>);
 pub struct RequestLog {
     slow_after: Duration,
     limiter: DefaultDirectRateLimiter,
-    pub shapes: Shapes,
+    pub slow_queries: SlowQueries,
 }
 
 impl RequestLog {
@@ -37,15 +35,15 @@ impl RequestLog {
     pub fn new(slow_after: Duration) -> Self {
         let slow_after = if slow_after.is_zero() { Duration::MAX } else { slow_after };
         let limiter = RateLimiter::direct(Quota::per_second(LINES_PER_SECOND));
-        Self { slow_after, limiter, shapes: Shapes::default() }
+        Self { slow_after, limiter, slow_queries: SlowQueries::default() }
     }
 
-    /// Records that a request has scanned or sorted.
-    pub fn note_shape(&self, head: &Parts, shape: QueryShape, arrived: Instant) {
+    /// Records one request of a costly query.
+    pub fn note_shape(&self, head: &Parts, shape: QueryShape, took: Duration) {
         if let Some(slot) = head.extensions.get::<ShapeSlot>() {
             slot.0.get_or_init(|| shape.clone());
         }
-        self.shapes.record(shape, arrived.elapsed(), Instant::now());
+        self.slow_queries.unreported.add(QueryShape { requests: 1, ..shape }, took, Instant::now());
     }
 
     /// Whether a finished request gets a log line.
@@ -125,7 +123,7 @@ mod tests {
         head.extensions.insert(ShapeSlot::default());
         let mut shape = QueryShape::default();
         (shape.shape, shape.advice) = ("a = ?".to_owned(), Some("needs an index on (a)".to_owned()));
-        RequestLog::new(Duration::ZERO).note_shape(&head, shape, Instant::now());
+        RequestLog::new(Duration::ZERO).note_shape(&head, shape, Duration::ZERO);
         let logged = crate::tests::log::warnings(|| {
             write(&head, Route::List, None, Duration::from_secs(2), None, &Response::default());
         });

@@ -133,7 +133,7 @@ fn revive() {}
     responses((status = 200, description = "Up to 64 keys, the busiest first.", body = HotKeys), CallProblems))]
 fn hot_keys() {}
 
-/// List the queries through this router that scan or sort
+/// List the cluster's aggregates, and its queries that are slow, scan or sort
 #[utoipa::path(get, path = "/admin/v1/query-shapes", operation_id = "queryShapes", tag = "admin", params(Timeout),
     responses((status = 200, description = "Up to 100 shapes, the costliest first.", body = QueryShapes), CallProblems))]
 fn query_shapes() {}

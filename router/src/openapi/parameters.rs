@@ -80,6 +80,14 @@ pub struct Source {
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Query)]
+pub struct Collections {
+    /// Also list the collections that the caller may use.
+    #[param(required = false)]
+    collections: bool,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
 pub struct ValidateOnly {
     /// Return the plan without running it.
     #[param(rename = "validateOnly", required = false)]

@@ -4,7 +4,7 @@
 
 use borough_proto::rest::http_api::{CreatedToken, TokenList, TokenRequest, Whoami};
 
-use super::parameters::Timeout;
+use super::parameters::{Collections, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 #[derive(utoipa::OpenApi)]
@@ -29,7 +29,7 @@ fn create() {}
 fn revoke() {}
 
 /// Show the caller's name and grants; any valid token may ask
-#[utoipa::path(get, path = "/admin/v1/whoami", operation_id = "whoami", tag = "admin", params(Timeout),
+#[utoipa::path(get, path = "/admin/v1/whoami", operation_id = "whoami", tag = "admin", params(Collections, Timeout),
     responses((status = 200, description = "The caller.", body = Whoami), CallProblems))]
 fn whoami() {}
 

@@ -113,6 +113,7 @@ pub fn start(
     tasks.spawn(upkeep(Arc::clone(&app), stop.clone()));
     tasks.spawn(sweep_window(Arc::clone(&app), stop.clone()));
     tasks.spawn(stop.clone().run_until_cancelled_owned(check_zone(Arc::clone(&app))));
+    tasks.spawn(stop.clone().run_until_cancelled_owned(report_slow_queries(Arc::clone(&app))));
     tasks.spawn(reload::run(Arc::clone(&app), source, stop.clone()));
     info!(%bound, tls = app.config.tls.is_on(), nodes = ?app.config.nodes, "router listening");
     let handle = Handle(Arc::clone(&app));
@@ -170,6 +171,13 @@ async fn serve(app: &Arc<App>, tcp: Listener, shutdown: CancellationToken) -> Re
             warn!(in_flight, "drain timed out; exiting with requests in flight");
             Err(RunError::DrainTimeout { after: app.config.drain_timeout })
         }
+    }
+}
+
+async fn report_slow_queries(app: Arc<App>) {
+    loop {
+        tokio::time::sleep(crate::logs::slow_queries::REPORT_EVERY).await;
+        app.log.slow_queries.report(&app.forwarder).await;
     }
 }
 

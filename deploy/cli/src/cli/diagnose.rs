@@ -1,4 +1,4 @@
-//! Options of `borough doctor`, `borough cluster events` and `borough cluster hot`.
+//! Options of `borough doctor`, and of `borough cluster events`, `hot` and `queries`.
 
 use std::path::PathBuf;
 
@@ -31,6 +31,16 @@ pub struct DoctorArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  borough cluster hot --json")]
 pub struct HotArgs {
+    #[command(flatten)]
+    pub target: Target,
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  borough cluster queries")]
+pub struct QueriesArgs {
     #[command(flatten)]
     pub target: Target,
     /// Print JSON

@@ -4,6 +4,7 @@ pub mod check;
 pub mod events;
 pub mod hot_keys;
 pub mod operations;
+pub(crate) mod queries;
 pub(crate) mod repair_time;
 pub(crate) mod revive;
 pub mod status;

@@ -3,6 +3,7 @@
 
 #![expect(clippy::indexing_slicing, reason = "a field that JSON lacks is null, not a panic")]
 
+mod advice;
 mod aggregate;
 mod bad_input;
 mod builds;

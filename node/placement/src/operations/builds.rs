@@ -89,6 +89,22 @@ pub fn misfits<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -
     reports(map, observed, index).into_iter().flat_map(|shard| &shard.bad_values).collect()
 }
 
+/// The right types for an index, if those are the likelier cause of its misfits.
+pub fn objection<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -> Option<&'o str> {
+    objection_in(&reports(map, observed, index))
+}
+
+/// Each shard has judged a few documents, so those with most of the misfits must agree.
+fn objection_in<'o>(reports: &[&'o IndexProgress]) -> Option<&'o str> {
+    let objecting = || reports.iter().filter(|shard| !shard.objection.is_empty());
+    let [all, explained] = [
+        reports.iter().map(|shard| shard.violations).sum::<u64>(),
+        objecting().map(|shard| shard.violations).sum(),
+    ];
+    let fullest = objecting().max_by_key(|shard| shard.objection.len());
+    fullest.filter(|_| explained * 2 > all).map(|shard| shard.objection.as_str())
+}
+
 /// The builds among the `shown` operations and the newest ones.
 fn to_name<'c>(
     catalog: &'c wire::Catalog,
@@ -161,6 +177,9 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
         1 => format!("1 {DOCUMENT_NEEDS_REPAIR}"),
         count => format!("{count} {DOCUMENTS_NEED_REPAIR}"),
     };
+    if let Some(objection) = objection_in(reports) {
+        text = format!("{objection}; delete the index and create it again, or else {text}");
+    }
     let mut name = |what: &str, keys: fn(&IndexProgress) -> &Vec<String>| {
         let mut names: Vec<_> = reports
             .iter()
@@ -329,6 +348,24 @@ mod tests {
         let operation = OperationStatus { id: "1".into(), kind: "index".into(), ..Default::default() };
         let names = BTreeMap::from([("1".to_owned(), indexes::name(&map, &info).unwrap())]);
         assert_eq!(operation.title(&names), "reference users/main");
+    }
+
+    #[test]
+    fn the_right_type_comes_before_the_documents_if_it_explains_most_misfits() {
+        let map = building(format::V8).map.unwrap();
+        let shard = |violations, objection: &str| IndexProgress {
+            violations,
+            bad_values: vec!["ada".into()],
+            objection: objection.to_owned(),
+            ..Default::default()
+        };
+        for (explained, start) in [(9, "it needs numbers; delete the index"), (1, "6 documents need repair")]
+        {
+            let reports = [&shard(explained, "it needs numbers"), &shard(5, "")];
+            let text = violations(&map, &map.indexes[0], &reports).unwrap();
+            assert!(borough_proto::health::conditions::without_ids(&text).starts_with(start), "{text}");
+            assert_eq!(borough_proto::health::conditions::documents_to_repair(&text), Some(explained + 5));
+        }
     }
 
     #[test]

@@ -90,6 +90,15 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
             );
             return Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy));
         }
+        if let Some(objection) = builds::objection(facts.map, facts.observed, index.id) {
+            let message = format!("the build of {subject} is blocked, so it serves no queries: {objection}");
+            let remedy = format!(
+                "run `borough cluster cancel {}`, and create the index again; if the definition is right, repair the \
+                 documents that `borough cluster status` lists",
+                index.operation
+            );
+            return Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy));
+        }
         let fault = if index.unique { "a duplicate value, or the wrong" } else { "the wrong" };
         let message = format!(
             "the build of {subject} is blocked, so it serves no queries: {documents} {fault} type or size"

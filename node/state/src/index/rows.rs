@@ -74,7 +74,7 @@ impl<'a> ParsedKey<'a> {
         Ok(Self { key, collection, id, sort })
     }
 
-    fn source(&self, record: &'a Record) -> Source<'a> {
+    pub fn source(&self, record: &'a Record) -> Source<'a> {
         Source { id: self.id, sort: self.sort, flags: record.flags, body: &record.body }
     }
 

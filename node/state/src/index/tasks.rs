@@ -9,11 +9,14 @@ use borough_proto::cluster::key::hash_id;
 use borough_proto::wire;
 use borough_proto::wire::index_task::Task;
 use borough_proto::wire::step_reply::State;
+use borough_query::index::census::Census;
 use bytes::Bytes;
 use prost::Message;
 
+use super::rows::ParsedKey;
 use super::{Index, number};
 use crate::documents::read;
+use crate::documents::record::Record;
 use crate::txn::state_of;
 use crate::{Apply, View, keys};
 
@@ -21,6 +24,9 @@ use crate::{Apply, View, keys};
 const DROP_KEYS_MAX: usize = 1000;
 /// How many violations a shard reports by name.
 const EXAMPLES_MAX: usize = 100;
+/// How much it reads to judge the types of an index that they block.
+const CENSUS_DOCUMENTS_MAX: usize = 64;
+const CENSUS_BYTES_MAX: usize = 256 << 10;
 /// Values of `w` records.
 pub(super) const DUPLICATE: Bytes = Bytes::from_static(b"d");
 pub(super) const BAD_VALUE: Bytes = Bytes::from_static(b"v");
@@ -101,8 +107,31 @@ pub fn progress<V: View + ?Sized>(
         let Some((id, sort)) = keys::parse_document_key(&key) else { continue };
         let list = if duplicate { &mut progress.duplicates } else { &mut progress.bad_values };
         list.push(sort.map_or_else(|| id.to_owned(), |sort| format!("{id}/{sort}")));
+        if !duplicate && progress.bad_values.len() == 1 {
+            progress.objection = objection(view, &index.info, key)?.unwrap_or_default();
+        }
     }
     Ok(progress)
+}
+
+/// What a few documents, from the misfit `first` on, say about the index's types.
+fn objection<V: View + ?Sized>(
+    view: &V,
+    index: &wire::IndexInfo,
+    first: Bytes,
+) -> Result<Option<String>, StoreError> {
+    let (mut census, mut bytes) = (Census::new(index), 0);
+    let range = (Bound::Included(first), keys::collection_range(index.collection).1);
+    for entry in view.scan(range, false).take(CENSUS_DOCUMENTS_MAX) {
+        let (key, value) = entry?;
+        let record = Record::decode(&value)?;
+        census.add(ParsedKey::parse(&key)?.source(&record));
+        bytes += value.len();
+        if bytes > CENSUS_BYTES_MAX {
+            break;
+        }
+    }
+    Ok(census.objection())
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {

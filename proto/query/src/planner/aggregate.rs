@@ -207,7 +207,7 @@ impl Aggregate {
     }
 
     /// Like [`Search::shape`].
-    pub fn shape(&self, collection: &str, plan: &AggregatePlan) -> Option<QueryShape> {
+    pub fn shape(&self, collection: &str, plan: &AggregatePlan) -> QueryShape {
         self.search.grouped_shape(collection, &plan.selection, Some(&self.group_by))
     }
 }

@@ -58,6 +58,7 @@ use borough_proto::data::work::Work;
 use borough_proto::limits::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{QueryPlan, QueryRequest};
+use borough_proto::rest::suggestion::Suggestion;
 use borough_proto::wire::{self, IndexState, PathCheck, PathUse};
 
 use self::fit::Fit;
@@ -115,6 +116,8 @@ pub struct Selection {
     pub total_size: bool,
     /// The index that would avoid a scan or a sort, as in "needs an index on ...". The text has no value of the filter.
     pub advice: Option<String>,
+    /// The index that `advice` describes. Its types may be guessed.
+    pub suggestion: Option<Box<Suggestion>>,
     /// Only these documents are read, by key.
     pub ids: Option<BTreeSet<String>>,
     /// The name of the index or reference in `select.shortcut`.
@@ -367,6 +370,7 @@ impl Selection {
             total_size: false,
             expands: false,
             advice: None,
+            suggestion: None,
             ids: None,
             shortcut: None,
             score_max: None,

@@ -9,6 +9,7 @@ use crate::data::document::DocumentError;
 use crate::limits::DOCUMENT_BYTES_MAX;
 use crate::rest::http_api::{IndexDefinition, StoppedAt, TtlError};
 use crate::rest::place::join;
+use crate::rest::suggestion::{Suggestion, Types};
 
 macro_rules! problems {
     ($($variant:ident $(| $constant:ident)? = $name:literal, $status:literal, $title:literal;)*) => {
@@ -156,10 +157,18 @@ pub struct ProblemMembers {
     /// For `no-index`: the query does not look mistaken, and `:query` or `:aggregate` would serve it with `scan`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub can_scan: bool,
-    /// Beside `can_scan`: the index that would serve the request, if one would.
+    /// The index that would serve the request, if one would.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = IndexDefinition, required = false))]
     pub suggested_index: Option<IndexDefinition>,
+    /// A free name for that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub suggested_name: Option<String>,
+    /// The collection of that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub collection: Option<String>,
     /// No index can serve the filter of a URL, but `:query` can scan for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_query: bool,
@@ -169,6 +178,8 @@ pub struct ProblemMembers {
     pub stopped_at: Option<StoppedAt>,
     #[serde(skip)]
     mention: Option<Mention>,
+    #[serde(skip)]
+    suggestion: Option<Box<Suggestion>>,
 }
 
 /// The start of a detail that names collections which the request did not name. The caller may not know of them.
@@ -207,9 +218,12 @@ impl Problem {
             certificate_expired: None,
             can_scan: false,
             suggested_index: None,
+            suggested_name: None,
+            collection: None,
             needs_query: false,
             stopped_at: None,
             mention: None,
+            suggestion: None,
         }))
     }
 
@@ -243,6 +257,23 @@ impl Problem {
     pub fn within(mut self, outer: &str) -> Self {
         self.field = Some(join(outer, &self.field.take().unwrap_or_default()));
         self
+    }
+
+    /// Notes the index that the detail describes.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn suggesting(mut self, suggestion: Option<Suggestion>) -> Self {
+        let Some(suggestion) = suggestion else { return self };
+        (self.suggested_index, self.suggested_name) = suggestion.definition();
+        self.collection = self.suggested_name.as_ref().map(|_| suggestion.collection.clone());
+        self.can_scan &= !matches!(suggestion.types, Types::Mistaken(_));
+        self.suggestion = Some(Box::new(suggestion));
+        self
+    }
+
+    #[doc(hidden)]
+    pub fn suggestion(&self) -> Option<&Suggestion> {
+        self.suggestion.as_deref()
     }
 
     /// Adds a clause to the detail.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::format_time;
+use super::{Reference, format_time};
 use crate::text::secret::Secret;
 use crate::wire;
 
@@ -152,6 +152,22 @@ pub struct Whoami {
     /// The cluster's data format. Absent while the router has no cluster map.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_format: Option<u32>,
+    /// Only on request: the collections that its grants name, or all if it may list them or read all their documents.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    pub collections: Option<Vec<UsableCollection>>,
+}
+
+/// What a caller needs to know in order to use a collection.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct UsableCollection {
+    pub name: String,
+    pub sort_key: bool,
+    /// Its references to the listed collections.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub references: Vec<Reference>,
 }
 
 /// Checks the name of a catalog token.

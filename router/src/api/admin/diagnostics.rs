@@ -6,8 +6,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use axum::response::Response;
 use borough_net::exchange::fence::FencedChannel;
 use borough_net::metrics::recorder;
+use borough_net::query_costs::QueryCosts;
 use borough_proto::cluster::format;
-use borough_proto::health::diagnostics::{Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, NodeDiagnostics};
+use borough_proto::health::diagnostics::{
+    Diagnostics, HOT_KEYS_MAX, HotKey, HotKeys, NodeDiagnostics, QueryShapes,
+};
 use borough_proto::wire::traffic_client::TrafficClient;
 use borough_proto::{CollectionId, NodeId, wire};
 use http::StatusCode;
@@ -74,13 +77,23 @@ pub async fn hot_keys(call: &Call<'_>) -> Result<Response, Refusal> {
     Ok(json_value(StatusCode::OK, &hot))
 }
 
-/// The queries through this router that scan or sort.
+/// Adds up the costly queries that all routers have reported to the nodes.
 ///
 /// # Errors
-/// 400 for a query.
-pub fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
-    Query::parse(call.head.uri.query(), &[])?;
-    Ok(json_value(StatusCode::OK, &call.app.log.shapes.list(Instant::now())))
+/// 400 for a query; 503 without a cluster map.
+pub async fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
+    let own = &call.app.log.slow_queries;
+    own.report(&call.app.forwarder).await;
+    let (replies, unreachable) = ask_all(call, |channel| async move {
+        Some(
+            TrafficClient::new(channel).list_query_costs(wire::QueryCostsRequest {}).await.ok()?.into_inner(),
+        )
+    })
+    .await?;
+    let (all, now) = (QueryCosts::default(), Instant::now());
+    // The advice that is added last stays, and routers prefer the first node.
+    replies.into_values().rev().chain([own.unreported.copy(now)]).for_each(|costs| all.merge(&costs, now));
+    Ok(json_value(StatusCode::OK, &QueryShapes { items: all.into_list(), unreachable }))
 }
 
 /// Collects what this router and the nodes report about themselves.

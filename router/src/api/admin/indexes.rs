@@ -155,7 +155,7 @@ pub(super) async fn prepare(
         .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let is_new = known(call, named).is_none();
     let doubts = if is_new {
-        Box::pin(check_definition(call, &map, info, &written, &wanted.condition)).await?
+        Box::pin(check_definition(call, &map, info, &written, &wanted)).await?
     } else {
         Vec::new()
     };
@@ -202,7 +202,7 @@ async fn check_definition(
     map: &ClusterMap,
     info: &CollectionInfo,
     fields: &[IndexField],
-    condition: &str,
+    index: &wire::IndexInfo,
 ) -> Result<Vec<String>, Refusal> {
     let mut warnings = Vec::new();
     let Some(mut reader) = advising_reader(call, map, info) else { return Ok(warnings) };
@@ -213,9 +213,11 @@ async fn check_definition(
         }
         warnings.push(check.advice);
     }
-    if !condition.is_empty() {
-        warnings.extend(reader.check_condition(info.id, condition).await);
+    if !index.condition.is_empty() {
+        warnings.extend(reader.check_condition(info.id, &index.condition).await);
     }
+    let objection = Box::pin(reader.census(index, None)).await.objection();
+    warnings.extend(objection.map(|objection| format!("the build cannot finish: {objection}")));
     Ok(warnings)
 }
 

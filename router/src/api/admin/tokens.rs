@@ -6,9 +6,11 @@ use borough_net::exchange::cluster_time;
 use borough_proto::cluster::{format, token};
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::rest::error::ProblemType;
-use borough_proto::rest::http_api::{CreatedToken, Token, TokenList, TokenRequest, Whoami, check_token_name};
-use borough_proto::wire;
+use borough_proto::rest::http_api::{
+    CreatedToken, Token, TokenList, TokenRequest, UsableCollection, Whoami, check_token_name,
+};
 use borough_proto::wire::security_change::Action;
+use borough_proto::{ClusterMap, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
@@ -18,7 +20,7 @@ use crate::api::preconditions::{check_post, check_unversioned};
 use crate::auth::{Principal, Right, Source};
 use crate::http::answer::{empty, json_value};
 use crate::http::path::Target;
-use crate::http::query::Query;
+use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
 use crate::routes::Spec;
 
@@ -135,7 +137,7 @@ pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> 
 /// # Errors
 /// 400 for a query parameter.
 pub async fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
-    Query::parse(call.head.uri.query(), &[])?;
+    let query = Query::parse(call.head.uri.query(), &[Param::Collections])?;
     let anyone = Principal::new("anonymous", Source::Anonymous, Vec::new(), &[], None).unrestricted();
     let principal = call.caller.0.unwrap_or(&anyone);
     let rights = Right::ALL.iter().filter(|&&right| principal.granting(right, None).next().is_some());
@@ -148,5 +150,30 @@ pub async fn whoami(call: &Call<'_>) -> Result<Response, Refusal> {
     let map = call.app.forwarder.watch().map();
     shown.guarded = map.security().guarded;
     shown.data_format = (map.epoch() > 0).then(|| format::of(&map));
+    if query.collections {
+        // Another router may have created one just now. Without a quorum, this router's map will do.
+        let until = call.arrived + (call.deadline - call.arrived) / 4;
+        let _ = call.app.catalog.catch_up(call.arrived, until).await;
+        shown.collections = Some(usable_collections(call, principal, &call.app.forwarder.watch().map()));
+    }
     Ok(json_value(StatusCode::OK, &shown))
+}
+
+/// A grant for one id in every collection lists none, because their names are not that user's business.
+fn usable_collections(call: &Call<'_>, principal: &Principal, map: &ClusterMap) -> Vec<UsableCollection> {
+    let lists_all =
+        [Right::Admin, Right::Schema, Right::Read].into_iter().any(|right| call.caller.has(right));
+    let is_usable = |name: &str| {
+        let mut grants =
+            [Right::Read, Right::Write].into_iter().flat_map(|right| principal.granting(right, Some(name)));
+        lists_all || grants.any(|grant| grant.collections.is_some())
+    };
+    let usable = map.wire().collections.iter().filter(|info| is_usable(&info.name));
+    let mut all = Vec::from_iter(usable.map(|info| {
+        let references = map.references_of(info.id).map(|own| own.shown_reference(map.wire()));
+        let references = references.filter(|reference| is_usable(&reference.to)).collect();
+        UsableCollection { name: info.name.clone(), sort_key: info.sort_key, references }
+    }));
+    all.sort_by(|one, other| one.name.cmp(&other.name));
+    all
 }

@@ -3,7 +3,6 @@
 use axum::body::Body;
 use axum::response::Response;
 use borough_proto::data::document::put_presented;
-use borough_proto::health::diagnostics::QueryShape;
 use borough_proto::limits::DOCUMENT_BYTES_MAX;
 use borough_proto::rest::http_api::{AggregateRequest, QueryRequest};
 use borough_proto::wire::{self, CollectionInfo};
@@ -15,7 +14,7 @@ use http::StatusCode;
 use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 
-use super::{Planner, reader};
+use super::{Planner, advice, reader};
 use crate::api::call::Call;
 use crate::api::read::expand::{self, put_expanded};
 use crate::http::answer::{Items, json, put_etag_json, put_json};
@@ -62,8 +61,11 @@ pub async fn query(
     let map = call.map().await?;
     let mut reader = reader(call, &map);
     let selected = reader.select(&selection).await;
-    record(call, search.shape(&info.name, &selection), reader.context.rows_read);
-    let mut selected = selected.map_err(|error| planner.explain(error))??;
+    if advice::is_costly(call, &selection) {
+        let shape = search.shape(&info.name, &selection);
+        Box::pin(advice::record(call, shape, &selection, reader.context.rows_read)).await;
+    }
+    let mut selected = planner.result(selected).await?;
     let expanded = match &expansion {
         Some(expansion) => Box::pin(reader.expand_page(&mut selected, expansion))
             .await?
@@ -93,8 +95,9 @@ pub async fn aggregate(
     let map = call.map().await?;
     let mut reader = reader(call, &map);
     let reply = reader.aggregate(&plan).await;
-    record(call, aggregate.shape(&info.name, &plan), reader.context.rows_read);
-    let reply = reply.map_err(|error| planner.explain(error))??;
+    let shape = aggregate.shape(&info.name, &plan);
+    Box::pin(advice::record(call, shape, &plan.selection, reader.context.rows_read)).await;
+    let reply = planner.result(reply).await?;
     let text = Bytes::from(serde_json::to_vec(&reply).unwrap_or_default());
     let mut response = json(StatusCode::OK, text);
     reader.context.trace.write(response.headers_mut());
@@ -105,14 +108,6 @@ async fn read_body<T: DeserializeOwned>(call: &Call<'_>, body: &mut Body) -> Res
     Query::parse(call.head.uri.query(), &[])
         .map_err(|refusal| refusal.detail("put the query in the JSON body"))?;
     call.json(body, DOCUMENT_BYTES_MAX).await
-}
-
-/// Requests that have failed count too, since the costliest ones time out.
-pub fn record(call: &Call<'_>, shape: Option<QueryShape>, rows_read: u64) {
-    if let Some(mut shape) = shape {
-        shape.rows_read = rows_read;
-        call.app.log.note_shape(call.head, shape, call.arrived);
-    }
 }
 
 /// Appends a document with its key and its ETag.

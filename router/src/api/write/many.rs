@@ -15,7 +15,7 @@ use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{cascades, own_id, traced};
 use crate::api::call::Call;
-use crate::api::query::{Planner, reader, search};
+use crate::api::query::{Planner, advice, reader};
 use crate::auth::Right;
 use crate::http::answer::json_value;
 use crate::http::query::Query;
@@ -77,8 +77,11 @@ pub async fn write_many(
         }
         Err(error) => Err(error.into()),
     };
-    if reader.context.rows_read > 0 {
-        search::record(call, write.shape(&map), reader.context.rows_read);
+    // Its time is mostly that of the writes, so only a scan counts.
+    if reader.context.rows_read > 0
+        && let Some((shape, selection)) = write.shape(&map).filter(|(shape, _)| shape.scanned)
+    {
+        Box::pin(advice::record(call, shape, &selection, reader.context.rows_read)).await;
     }
     traced(&reader.context.trace, result)
 }

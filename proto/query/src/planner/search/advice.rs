@@ -1,28 +1,31 @@
 //! The index that would serve a query best, and the error that names it.
 
 use borough_proto::ClusterMap;
-use borough_proto::cluster::format::Feature;
+use borough_proto::cluster::format::{self, Feature};
 use borough_proto::limits::{IN_VALUES_MAX, INDEX_FIELDS_MAX, INDEX_NAME_BYTES_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
-use borough_proto::rest::http_api::{FieldType, Folding, Index};
+use borough_proto::rest::http_api::FieldType;
+use borough_proto::rest::suggestion::{Suggestion, Types};
 use borough_proto::wire::{self, FieldKind, IndexField, IndexState};
 use serde_json::json;
 
-use super::Omission;
 use super::fit::Fit;
 use super::keys::bounds_stored_ids;
 use super::scope::Scope;
 use super::terms::{Key, Relation, Term, Terms};
 use super::words::BY_MATCH;
+use super::{Omission, Selection};
 use crate::language::path;
 use crate::planner::arrays;
 use crate::{Case, Invalid};
 
-const GUESSED_TYPES: &str =
-    "check the guessed types, because an index rejects writes of any other type, then ";
+/// What a query needs, as the rest of a sentence about it, and the index that this text describes.
+pub(super) type Advice = (String, Option<Suggestion>);
 
+/// The field in a ready index. One that is being built may have the wrong type.
 fn indexed<'a>(scope: &Scope<'a>, path: &str) -> Option<&'a IndexField> {
-    scope.usable.iter().copied().flat_map(|index| &index.fields).find(|field| field.path == path)
+    let ready = scope.usable.iter().copied().filter(|index| index.state() == IndexState::Ready);
+    ready.flat_map(|index| &index.fields).find(|field| field.path == path)
 }
 
 /// The best index for `terms`. Fields with listed values come first, then those of the order, or else one with a range.
@@ -88,7 +91,7 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
         return building(fit.index);
     }
-    let (is_in_url, missing) = (scope.search.is_in_url, missing(scope, terms));
+    let (is_in_url, (missing, suggestion)) = (scope.search.is_in_url, missing(scope, terms).unzip());
     let advice = || {
         let (name, partial) =
             (&scope.collection.name, partial(scope, terms).or_else(|| overruled(scope, terms)));
@@ -110,15 +113,9 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     let hint = hint(scope, terms);
     let can_scan = hint.is_none() && !is_in_url;
     let needs_query = hint.is_none() && is_in_url && missing.is_none();
+    let suggestion = suggestion.flatten().filter(|_| hint.is_none());
     let problem =
         Problem::invalid(ProblemType::NoIndex, Invalid::new(parameter, hint.unwrap_or_else(advice)));
-    // Clients of release 0.7 cannot read a definition that names its folding.
-    let suggested = needed(scope, terms).filter(|index| can_scan && index.folding() != Some(Folding::Ascii));
-    let suggested_index = suggested.map(|index| {
-        let mut definition = Index::from(&index).definition();
-        definition.folding = None;
-        definition
-    });
     let recased = |path: &str| {
         let mut indexed =
             scope.usable.iter().flat_map(|index| &index.fields).map(|field| field.path.as_str());
@@ -131,9 +128,8 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
         .iter()
         .find_map(|check| path::guess(&check.path).or_else(|| recased(&check.path)));
     let mut problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
-    (problem.can_scan, problem.suggested_index, problem.needs_query) =
-        (can_scan, suggested_index, needs_query);
-    problem
+    (problem.can_scan, problem.needs_query) = (can_scan, needs_query);
+    problem.suggesting(suggestion)
 }
 
 /// The problem for a query that `index` will serve once it is ready.
@@ -145,8 +141,13 @@ pub(super) fn building(index: &wire::IndexInfo) -> Problem {
     problem
 }
 
-/// What a query that scans or sorts needs in order to do neither.
-pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+/// Tells a selection that scans or sorts what it needs in order to do neither.
+pub(super) fn advise(scope: &Scope<'_>, terms: &Terms<'_>, selection: &mut Selection) {
+    let (advice, suggestion) = remedy(scope, terms).unzip();
+    (selection.advice, selection.suggestion) = (advice, suggestion.flatten().map(Box::new));
+}
+
+fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
     let best = scope.search.best(scope, terms, None).map(|fit| fit.index);
     let by_words = scope.word_fits(terms).first().map(|fit| fit.index);
     let Some(index) = by_words.or(best.filter(|index| !scope.is_misordered_by(index))) else {
@@ -159,38 +160,40 @@ pub(super) fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
     let lacks_documents = scope.search.filter.is_none() && Omission::of(scope.collection, index).is_some();
     if let Some(first) = index.fields.first().filter(|_| lacks_documents && !scope.search.reads_by_key()) {
         let (name, path) = (&index.name, json!(first.path));
-        return Some(format!(
+        let text = format!(
             "cannot use index {name}, which an earlier release made without the documents that lack {path}; to leave \
              those out, add the filter {path} != null, or to include them, run `borough cluster upgrade` and create the \
              index again under another name"
-        ));
+        );
+        return Some((text, None));
     }
     let needed = match (index.state() == IndexState::Ready, scope.search.request.scan == Some(true)) {
         (false, _) => "when that is ready",
         (true, true) => "without \"scan\"",
         (true, false) => "from its first page",
     };
-    Some(format!("can use index {} {needed}", index.name))
+    Some((format!("can use index {} {needed}", index.name), None))
 }
 
 /// The index for the whole query, or else for a branch of an `OR`, or else for the order.
-fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
+    let for_query = creation(scope, terms).map(|index| (index.to_string(), Some(index)));
     let for_branch = |place: usize| {
         let all = terms.in_branches(place)?.into_iter();
         let unserved = all.filter(|branch| scope.narrowest(branch).is_none());
         let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
-        needed.first().map(|first| format!("has a branch of OR that {first}"))
+        needed.into_iter().next().map(|first| (format!("has a branch of OR that {first}"), Some(first)))
     };
     let for_order = || {
-        let (path, index) = (&terms.order.first()?.path, ideal(scope, terms));
+        let (path, index) = (json!(terms.order.first()?.path), ideal(scope, terms));
         Fit::new(&index, terms)?;
-        Some(format!(
-            "{}, and add the condition {} != null, which leaves out the documents without that field",
-            definition(scope, &index),
-            json!(path)
-        ))
+        let index = Suggestion { serves_query: false, ..suggest(scope, terms, index) };
+        let text = format!(
+            "{index}, and add the condition {path} != null, which leaves out the documents without that field"
+        );
+        Some((text, Some(index)))
     };
-    creation(scope, terms).or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
+    for_query.or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
 }
 
 /// Names a partial index that would narrow the query, but may lack some of its matches.
@@ -252,8 +255,10 @@ fn hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
 
 /// A hint for a misspelled order, which would leave the documents unsorted.
 pub(super) fn order_hint(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
+    let is_in_index =
+        |path: &str| scope.usable.iter().flat_map(|index| &index.fields).any(|field| field.path == path);
     let paths = terms.order.iter().map(|key| key.path.as_str());
-    paths.filter(|path| indexed(scope, path).is_none()).find_map(|path| {
+    paths.filter(|path| !is_in_index(path)).find_map(|path| {
         let meant = order_meant_by(path)?;
         Some(format!(
             "no index has a field named {path:?}; for a direction, write {meant:?}. \
@@ -278,9 +283,9 @@ fn order_meant_by(path: &str) -> Option<String> {
     (!field.is_empty()).then(|| format!("{} {direction}", path::parsable(field)))
 }
 
-/// The request that creates the ideal index, if that would serve the query.
-fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<String> {
-    needed(scope, terms).map(|index| definition(scope, &index))
+/// The ideal index, if that would serve the query.
+fn creation(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Suggestion> {
+    needed(scope, terms).map(|index| suggest(scope, terms, index))
 }
 
 fn needed(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
@@ -293,29 +298,25 @@ fn needed(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<wire::IndexInfo> {
     Some(ideal)
 }
 
-fn definition(scope: &Scope<'_>, index: &wire::IndexInfo) -> String {
+fn suggest(scope: &Scope<'_>, terms: &Terms<'_>, index: wire::IndexInfo) -> Suggestion {
     let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
-    let fields = index.fields.iter().map(|field| {
-        let array = if field.array { r#","array":true"# } else { "" };
-        let descending = if field.descending { r#","descending":true"# } else { "" };
-        let case = if field.ignore_case { r#","ignoreCase":true"# } else { "" };
-        format!(
-            r#"{{"field":{},"type":"{}"{array}{descending}{case}}}"#,
-            json!(field.path),
-            FieldType::from(field.kind())
-        )
-    });
-    let fields = fields.collect::<Vec<_>>().join(",");
-    let partition = if index.partition_scope { r#","scope":"partition""# } else { "" };
-    let folding = if index.folding() == Some(Folding::Ascii) { r#","folding":"ascii""# } else { "" };
+    let is_compared =
+        |path: &&&str| scope.is_time(path) || terms.on(path).any(|term| !term.kinds().is_empty());
     let has_types = index.has_words() || paths.iter().all(|path| indexed(scope, path).is_some());
-    let caution = if has_types { "" } else { GUESSED_TYPES };
-    format!(
-        r#"needs an index on ({}); {caution}create it with PUT /admin/v1/collections/{}/indexes/{} {{"fields":[{fields}]{partition}{folding}}}"#,
-        paths.join(", "),
-        scope.collection.name,
-        suggested_name(scope.map, scope.collection.id, &paths)
-    )
+    let collection = scope.collection.id;
+    Suggestion {
+        collection: scope.collection.name.clone(),
+        partition: scope.partition.map(str::to_owned),
+        compared: paths.iter().filter(is_compared).map(|&path| path.to_owned()).collect(),
+        types: if has_types { Types::Known } else { Types::Guessed },
+        serves_query: true,
+        index: wire::IndexInfo {
+            collection,
+            name: suggested_name(scope.map, collection, &paths),
+            defined_in: format::of(scope.map),
+            ..index
+        },
+    }
 }
 
 /// `byAddressCity` for `address.city`, or `byAddressCity2` if that is taken.

@@ -13,8 +13,8 @@ use crate::language::path;
 const CHARACTERS_MAX: usize = 400;
 
 impl Search {
-    /// The query without its values, if `selection` scans or sorts. Its figures are zero.
-    pub fn shape(&self, collection: &str, selection: &Selection) -> Option<QueryShape> {
+    /// The query without its values. Its figures are zero.
+    pub fn shape(&self, collection: &str, selection: &Selection) -> QueryShape {
         self.grouped_shape(collection, selection, None)
     }
 
@@ -24,22 +24,19 @@ impl Search {
         collection: &str,
         selection: &Selection,
         group_by: Option<&[String]>,
-    ) -> Option<QueryShape> {
-        let (scanned, sorted) = (selection.scans(), selection.sorts());
-        if !scanned && !sorted {
-            return None;
-        }
+    ) -> QueryShape {
         let order_by = self.request.order_by.as_deref().unwrap_or_default();
         let masked = Masked::new(self.request.filter.as_deref().unwrap_or_default(), order_by, group_by);
-        Some(QueryShape {
+        QueryShape {
             collection: collection.to_owned(),
             shape: masked.text.chars().take(CHARACTERS_MAX).collect(),
-            scanned,
-            sorted,
+            scanned: selection.scans(),
+            sorted: selection.sorts(),
+            index: selection.index.as_ref().map(|index| index.name.clone()),
             // The advice would name them.
             advice: selection.advice.clone().filter(|_| !masked.hides_names),
             ..Default::default()
-        })
+        }
     }
 }
 

@@ -97,7 +97,7 @@ impl<'a> Planner<'a> {
 
         let sorts_many = selection.sorts() && selection.ids.is_none() && !self.search.has_range();
         if selection.scans() || sorts_many {
-            selection.advice = advice::remedy(&self.scope, &self.terms);
+            advice::advise(&self.scope, &self.terms, &mut selection);
         }
         self.resume(&mut selection)?;
         let accepts_any_order = self.search.request.any_order && self.search.order.is_empty();
@@ -232,8 +232,9 @@ impl<'a> Planner<'a> {
     /// Another plan for the first page, in case `selection` leaves out documents or costs too much.
     fn fallback(&self, selection: &Selection, by_key: Option<KeyOrder>) -> Option<Selection> {
         if selection.omission.is_some() {
-            let advice = advice::remedy(&self.scope, &self.terms);
-            return Some(Selection { advice, ..self.scope.sorted(self.read_all()) });
+            let mut sorted = self.scope.sorted(self.read_all());
+            advice::advise(&self.scope, &self.terms, &mut sorted);
+            return Some(sorted);
         }
         // Too many items to sort still come in the order of their keys.
         if let Some(KeyOrder { reverse }) = self.sort_key_order

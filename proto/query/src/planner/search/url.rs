@@ -5,6 +5,7 @@ mod tests;
 
 use borough_proto::ClusterMap;
 use borough_proto::data::time::Time;
+use borough_proto::health::diagnostics::QueryShape;
 use borough_proto::limits::{FILTER_BYTES_MAX, FILTER_COMPARISONS_MAX};
 use borough_proto::rest::error::Problem;
 use borough_proto::rest::http_api::QueryRequest;
@@ -71,6 +72,16 @@ impl UrlQuery<'_> {
         let mut by_key = Search { is_in_url: false, ..self.search(map, collection)? };
         by_key.request.scan = Some(true);
         Ok(by_key.plan(map, collection, None).ok().filter(|own| own.ids.is_some()).unwrap_or(selection))
+    }
+
+    /// See [`Search::shape`].
+    pub fn shape(
+        &self,
+        map: &ClusterMap,
+        collection: &wire::CollectionInfo,
+        selection: &Selection,
+    ) -> Option<QueryShape> {
+        Some(self.search(map, collection).ok()?.shape(&collection.name, selection))
     }
 
     fn search(&self, map: &ClusterMap, collection: &wire::CollectionInfo) -> Result<Search, Problem> {

@@ -190,10 +190,10 @@ impl WriteMany {
         Ok(selection)
     }
 
-    /// How the list of slow queries shows its filter, if no index serves that.
-    pub fn shape(&self, map: &ClusterMap) -> Option<QueryShape> {
+    /// How the list of slow queries shows its filter, and how its matches are found.
+    pub fn shape(&self, map: &ClusterMap) -> Option<(QueryShape, Selection)> {
         let selection = self.plan(map, &Cursor::default()).ok()?;
-        Search::new(self.query.clone()).ok()?.shape(&self.info.name, &selection)
+        Some((Search::new(self.query.clone()).ok()?.shape(&self.info.name, &selection), selection))
     }
 
     fn documents_max(&self, map: &ClusterMap) -> usize {

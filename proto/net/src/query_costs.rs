@@ -1,9 +1,10 @@
-//! Adds up the cost of the queries that scan or sort, by their shape.
+//! Adds up the cost of queries by their shape. Routers count them, and nodes keep the sums of all routers.
 
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use borough_proto::health::diagnostics::{QueryShape, QueryShapes};
+use borough_proto::health::diagnostics::QueryShape;
+use borough_proto::wire;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ const SHAPES_MAX: usize = 100;
 const IDLE_MAX: Duration = Duration::from_secs(15 * 60);
 
 #[derive(Default)]
-pub struct Shapes(Mutex<Vec<Entry>>);
+pub struct QueryCosts(Mutex<Vec<Entry>>);
 
 struct Entry {
     shape: QueryShape,
@@ -33,9 +34,9 @@ impl Entry {
     }
 }
 
-impl Shapes {
-    /// Counts one request, which has read the rows that `shape` says.
-    pub fn record(&self, mut shape: QueryShape, took: Duration, now: Instant) {
+impl QueryCosts {
+    /// Counts the requests and rows of `shape`, which took this long together.
+    pub fn add(&self, mut shape: QueryShape, took: Duration, now: Instant) {
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.is_recent(now));
         let is_same =
@@ -43,24 +44,42 @@ impl Shapes {
         let (mut total, mut inherited) = (took, Duration::ZERO);
         if let Some(position) = entries.iter().position(is_same) {
             let earlier = entries.swap_remove(position);
-            shape.requests = earlier.shape.requests;
+            shape.requests += earlier.shape.requests;
             shape.rows_read += earlier.shape.rows_read;
             (total, inherited) = (earlier.took + took, earlier.inherited);
         } else if entries.len() >= SHAPES_MAX {
             entries.sort_by_key(|entry| Reverse(entry.weight()));
             inherited = entries.pop().map_or(Duration::ZERO, |least| least.weight());
         }
-        shape.requests += 1;
         shape.total_ms = total.as_millis() as u64;
         entries.push(Entry { shape, took: total, inherited, seen: now });
     }
 
+    /// Adds what another process has counted.
+    pub fn merge(&self, costs: &wire::QueryCosts, now: Instant) {
+        let all: Vec<(QueryShape, Duration)> = serde_json::from_str(&costs.json).unwrap_or_default();
+        all.into_iter().for_each(|(shape, took)| self.add(shape, took, now));
+    }
+
+    /// For another process to merge.
+    pub fn copy(&self, now: Instant) -> wire::QueryCosts {
+        let entries = self.0.lock();
+        let recent = entries.iter().filter(|entry| entry.is_recent(now));
+        let pairs = Vec::from_iter(recent.map(|entry| (&entry.shape, entry.took)));
+        wire::QueryCosts { json: serde_json::to_string(&pairs).unwrap_or_default() }
+    }
+
+    /// Like [`Self::copy`], but starts anew. `None` if nothing was counted.
+    pub fn take(&self, now: Instant) -> Option<wire::QueryCosts> {
+        let entries = std::mem::take(&mut *self.0.lock());
+        (!entries.is_empty()).then(|| Self(Mutex::new(entries)).copy(now))
+    }
+
     /// The costliest first.
-    pub fn list(&self, now: Instant) -> QueryShapes {
-        let mut entries = self.0.lock();
-        entries.retain(|entry| entry.is_recent(now));
+    pub fn into_list(self) -> Vec<QueryShape> {
+        let mut entries = self.0.into_inner();
         entries.sort_by_key(|entry| Reverse(entry.took));
-        QueryShapes { items: entries.iter().map(|entry| entry.shape.clone()).collect() }
+        entries.into_iter().map(|entry| entry.shape).collect()
     }
 }
 
@@ -70,20 +89,24 @@ mod tests {
 
     #[test]
     fn a_frequent_shape_gets_past_many_others_and_is_forgotten_when_idle() {
-        let (shapes, now) = (Shapes::default(), Instant::now());
+        let (shapes, now) = (QueryCosts::default(), Instant::now());
         let record = |text: String, ms| {
-            let mut shape = QueryShape::default();
-            (shape.shape, shape.rows_read) = (text, 10);
-            shapes.record(shape, Duration::from_millis(ms), now);
+            let shape = QueryShape { shape: text, requests: 1, rows_read: 10, ..Default::default() };
+            shapes.add(shape, Duration::from_millis(ms), now);
         };
         (0..SHAPES_MAX).for_each(|n| record(format!("early {n}"), 5));
         for n in 0..500 {
             record("frequent".to_owned(), 1);
             record(format!("rare {n}"), 1);
         }
-        let items = shapes.list(now).items;
+        let list = |at| {
+            let other = QueryCosts::default();
+            other.merge(&shapes.copy(at), at);
+            other.into_list()
+        };
+        let items = list(now);
         assert_eq!((items.len(), items[0].shape.as_str()), (SHAPES_MAX, "frequent"));
         assert_eq!((items[0].requests, items[0].rows_read, items[0].total_ms), (500, 5000, 500));
-        assert!(shapes.list(now + IDLE_MAX).items.is_empty());
+        assert!(list(now + IDLE_MAX).is_empty());
     }
 }
