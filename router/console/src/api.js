@@ -9,6 +9,8 @@ export const session = {
   identity: undefined,
   /** @type {() => void} Called when the router stops accepting the token. */
   onRejected() {},
+  /** @type {() => void} */
+  onSignedIn() {},
 };
 
 /** @param {string} right */
@@ -31,7 +33,7 @@ export const hasStatus = (error, ...statuses) => error instanceof ApiError && st
 /** Returns any response, including errors. @param {Call} request */
 export async function send({ method, path, headers, body }) {
   const all = new Headers(headers);
-  if (session.token) all.set("authorization", `Bearer ${session.token}`);
+  if (session.token && !all.has("authorization")) all.set("authorization", `Bearer ${session.token}`);
   const signal = AbortSignal.timeout((Number(all.get("borough-timeout-ms")) || 60000) + 5000);
   try {
     const response = await fetch(BASE + path, { method, headers: all, body, signal, cache: "no-store" });
@@ -45,10 +47,11 @@ export async function send({ method, path, headers, body }) {
 /** Returns the body of a successful response. @param {Call} request */
 export async function fetchText(request) {
   const headers = request.body ? { "content-type": "application/json", ...request.headers } : request.headers;
+  const { token } = session;
   const { response, text } = await send({ ...request, headers });
   const { ok, status } = response;
   if (ok) return text;
-  if (status === 401 && session.identity) session.onRejected();
+  if (status === 401 && session.identity && session.token === token) session.onRejected();
   const isProblem = response.headers.get("content-type") === "application/problem+json";
   const outcome = status >= 500 && request.method !== "GET" ? "unknown" : undefined;
   throw new ApiError(isProblem ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });

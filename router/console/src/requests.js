@@ -1,17 +1,24 @@
 // The requests page: sends any request to the router and keeps a history for this tab.
-import { BASE, send, session } from "./api.js";
+import { ApiError, BASE, send, session } from "./api.js";
 import { curl } from "./curl.js";
 import { pretty } from "./json.js";
 import {
-  badge, button, bytes, card, code, copyable, dialog, div, duration, empty, facts, form, h, heading, labelled, muted, replace, shorten, submit,
+  badge, button, bytes, card, code, copyable, dialog, discarding, div, duration, empty, facts, form, h, heading, labelled, muted, replace, shorten,
+  submit,
 } from "./ui.js";
+import { writer } from "./writes.js";
 
 const METHODS = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD"];
 const HISTORY_MAX = 50;
 const SHOWN_MAX = 200_000;
 
 /** @type {Draft[]} Responses are not kept, because they may contain new tokens. */
-let history = JSON.parse(sessionStorage.getItem("history") ?? "[]");
+let history;
+/** @type {Draft | undefined} What was typed since the last request. It stays while the user is on other pages. */
+let unsent;
+const write = writer();
+
+export const hasUnsent = () => Boolean(unsent);
 
 /** @param {Draft} entry */
 function remember(entry) {
@@ -39,6 +46,19 @@ function toRequest({ method, path, headers: lines, body: text }) {
   return { method, path, headers, body };
 }
 
+/** Adds an idempotency key to a write, except by filter, where a key changes what it does. @param {Call} request */
+async function sendOnce(request) {
+  if (/GET|HEAD/.test(request.method) || /Many(\?|$)/.test(request.path)) return send(request);
+  /** @type {Awaited<ReturnType<typeof send>> | undefined} */
+  let answer;
+  return write(request, async (keyed) => {
+    answer = await send(keyed);
+    const { status } = answer.response;
+    if (status >= 400) throw new ApiError({ status, detail: "" });
+    return answer;
+  }).catch((error) => answer ?? Promise.reject(error));
+}
+
 /** @param {number} status */
 const statusBadge = (status, text = "") =>
   badge(status < 400 ? "done" : status < 500 ? "suspect" : "failed", `${status} ${text}`.trim());
@@ -63,6 +83,7 @@ function responseCard({ status, statusText, headers }, text, ms) {
 
 /** @type {Page} */
 export function requests(root) {
+  history ??= JSON.parse(sessionStorage.getItem("history") ?? "[]");
   const method = h("select", {}, METHODS.map((name) => h("option", {}, name)));
   const path = h("input", { id: "search", required: true });
   const headers = h("textarea", { rows: 2, placeholder: "Idempotency-Key: order-1" });
@@ -75,6 +96,7 @@ export function requests(root) {
   /** @param {Draft} entry */
   function restore(entry) {
     [method.value, path.value, headers.value, body.value] = [entry.method, entry.path, entry.headers, entry.body];
+    if (entry !== unsent) unsent = undefined;
     toggleBody();
     replace(output);
     path.focus();
@@ -82,14 +104,16 @@ export function requests(root) {
 
   function showHistory() {
     const entries = history.map((entry) =>
-      button([div("clip", code(h("b", {}, entry.method), " ", entry.path)), statusBadge(entry.status ?? 0)], () => restore(entry)));
+      button([div("clip", code(h("b", {}, entry.method), " ", entry.path)), statusBadge(entry.status ?? 0)],
+        () => discarding(hasUnsent(), () => restore(entry))));
     replace(list, entries.length ? entries : empty("No requests yet."));
   }
 
   async function run() {
     replace(output);
-    const [entry, started] = [draft(), performance.now()];
-    const { response, text } = await send(toRequest(entry));
+    const [entry, typed, started] = [draft(), unsent, performance.now()];
+    const { response, text } = await sendOnce(toRequest(entry));
+    if (unsent === typed) unsent = undefined;
     replace(output, responseCard(response, text, performance.now() - started));
     remember({ ...entry, status: response.status });
     showHistory();
@@ -99,7 +123,8 @@ export function requests(root) {
   const editor = form(run,
     div("fields", labelled("Method", method, "fit"), labelled("Path", path, "grow")),
     labelled("Headers", headers), bodyField, div("row end", button("Copy as curl", showCurl), submit("Send")));
-  restore(history[0] ?? { method: "GET", path: "/v1/users?pageSize=3", headers: "", body: "" });
+  editor.oninput = () => (unsent = draft());
+  restore(unsent ?? history[0] ?? { method: "GET", path: "/v1/users?pageSize=3", headers: "", body: "" });
   showHistory();
   root.append(heading("Requests", "Call any route of the API"),
     div("split reversed", div("stack", div("card pad", editor), output), card("History", null, list)));
