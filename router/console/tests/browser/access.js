@@ -45,6 +45,17 @@ test("a new token sees what its rights cover until it is revoked", async (t) => 
   await reader.sees("expired or was revoked");
 });
 
+test("a reader of every collection sees them, with sort-key fields only where they apply", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/orders", { sortKey: true });
+  const user = await visit(t, cluster);
+  await user.signIn(await cluster.token("analyst", { rights: ["read"] }));
+  for (const [name, fields] of Object.entries({ users: 0, orders: 1 })) {
+    await user.press(name, "link");
+    await user.top.getByRole("heading", { name }).waitFor();
+    assert.equal(await user.field("From sort key").count(), fields);
+  }
+});
+
 test("a monitor sees the cluster's health, but no keys and no tokens", async (t) => {
   const { token } = JSON.parse(await cluster.call("POST", "/admin/v1/tokens", { name: "pager", rights: ["monitor"] }));
   const user = await visit(t, cluster);
