@@ -325,8 +325,22 @@ fn index_progress(node: &Node, group: &Group, machine: &ShardMachine) -> Vec<wir
     running.sort_unstable_by_key(|index| index.info.id);
     running.truncate(BUILDS_REPORTED_MAX);
     let shown = held.into_iter().chain(running);
-    let mut all: Vec<_> =
-        shown.filter_map(|index| borough_state::index::progress(&storage.space, index, shard).ok()).collect();
+    let mut earlier = std::mem::take(&mut *machine.stored_types.lock());
+    let progress = |index: &Arc<borough_state::index::Index>| {
+        let mut progress = borough_state::index::progress(&storage.space, index, shard).ok()?;
+        if !index.built && index.violations == 0 {
+            return Some(progress);
+        }
+        // A sample is too costly for every report. Changes that matter also change the number of violations.
+        let magnitude = index.violations.checked_ilog2();
+        progress.stored_types = match earlier.remove(&index.info.id) {
+            Some((sampled_at, types)) if sampled_at == magnitude => types,
+            _ => borough_state::index::stored_types(&storage.space, &index.info).unwrap_or_default(),
+        };
+        machine.stored_types.lock().insert(index.info.id, (magnitude, progress.stored_types.clone()));
+        Some(progress)
+    };
+    let mut all: Vec<_> = shown.filter_map(progress).collect();
     all.extend(
         machine
             .hidden_keys

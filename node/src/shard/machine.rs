@@ -44,6 +44,9 @@ use crate::base::clock::thread_cpu_time;
 use crate::base::config::buffers::Buffers;
 use crate::raft::{Machine, Reply};
 
+/// The magnitude of an index's violations, and the types that its documents had then.
+type StoredTypes = (Option<u32>, Vec<u64>);
+
 /// The state machine of one shard replica.
 pub struct ShardMachine {
     replica: ReplicaId,
@@ -83,6 +86,8 @@ pub struct ShardMachine {
     pub counted: Mutex<BTreeSet<u32>>,
     /// By reference, the result of this replica's last search for hidden keys.
     pub(crate) hidden_keys: Mutex<BTreeMap<u32, wire::IndexProgress>>,
+    /// By index that is being built, this replica's last sample.
+    pub(crate) stored_types: Mutex<BTreeMap<u32, StoredTypes>>,
     /// The bytes of each collection that has any.
     sizes: Mutex<BTreeMap<u32, u64>>,
     /// The last result of [`borough_state::documents::size::Uncounted`], or 0 before the first.
@@ -149,6 +154,7 @@ impl ShardMachine {
             sweep_target: Mutex::default(),
             counted: Mutex::default(),
             hidden_keys: Mutex::default(),
+            stored_types: Mutex::default(),
             sizes: Mutex::default(),
             uncounted_bytes: AtomicU64::new(0),
             copy_filled_disk: AtomicBool::new(false),

@@ -29,7 +29,7 @@ pub use replaced::{Earlier, Replaced, may_expire_between};
 pub(crate) use rows::owner_of_row;
 pub use select::{Merge, Selector};
 pub use tally::Tallies;
-pub use tasks::{progress, released_claims, violations, with_released_claims};
+pub use tasks::{progress, released_claims, stored_types, violations, with_released_claims};
 
 use borough_node_storage::store::StoreError;
 

@@ -7,6 +7,7 @@ use borough_proto::health::conditions::{DOCUMENT_NEEDS_REPAIR, DOCUMENTS_NEED_RE
 use borough_proto::rest::http_api::OperationStatus;
 use borough_proto::wire::catalog_command::Change;
 use borough_proto::wire::{self, IndexProgress, OperationState};
+use borough_query::index::census::Census;
 
 use crate::catalog::indexes::{self, is_open_build};
 use crate::observe::Observed;
@@ -89,20 +90,21 @@ pub fn misfits<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -
     reports(map, observed, index).into_iter().flat_map(|shard| &shard.bad_values).collect()
 }
 
-/// The right types for an index, if those are the likelier cause of its misfits.
-pub fn objection<'o>(map: &wire::ClusterMap, observed: &'o Observed, index: u32) -> Option<&'o str> {
-    objection_in(&reports(map, observed, index))
+/// The right types for an index, if the documents contradict its own.
+pub fn objection(map: &wire::ClusterMap, observed: &Observed, index: &wire::IndexInfo) -> Option<String> {
+    objection_in(map, index, &reports(map, observed, index.id))
 }
 
-/// Each shard has judged a few documents, so those with most of the misfits must agree.
-fn objection_in<'o>(reports: &[&'o IndexProgress]) -> Option<&'o str> {
-    let objecting = || reports.iter().filter(|shard| !shard.objection.is_empty());
-    let [all, explained] = [
-        reports.iter().map(|shard| shard.violations).sum::<u64>(),
-        objecting().map(|shard| shard.violations).sum(),
-    ];
-    let fullest = objecting().max_by_key(|shard| shard.objection.len());
-    fullest.filter(|_| explained * 2 > all).map(|shard| shard.objection.as_str())
+/// One shard may have nothing but a stray value, so it waits for the samples of all.
+fn objection_in(
+    map: &wire::ClusterMap,
+    index: &wire::IndexInfo,
+    reports: &[&IndexProgress],
+) -> Option<String> {
+    let (mut census, sampled) =
+        (Census::new(index), reports.iter().filter(|shard| !shard.stored_types.is_empty()));
+    let shards = sampled.map(|shard| census.merge(&shard.stored_types)).count();
+    census.objection().filter(|_| shards == map.shards.len())
 }
 
 /// The builds among the `shown` operations and the newest ones.
@@ -177,7 +179,7 @@ fn violations(map: &wire::ClusterMap, index: &wire::IndexInfo, reports: &[&Index
         1 => format!("1 {DOCUMENT_NEEDS_REPAIR}"),
         count => format!("{count} {DOCUMENTS_NEED_REPAIR}"),
     };
-    if let Some(objection) = objection_in(reports) {
+    if let Some(objection) = objection_in(map, index, reports) {
         text = format!("{objection}; delete the index and create it again, or else {text}");
     }
     let mut name = |what: &str, keys: fn(&IndexProgress) -> &Vec<String>| {
@@ -351,20 +353,22 @@ mod tests {
     }
 
     #[test]
-    fn the_right_type_comes_before_the_documents_if_it_explains_most_misfits() {
+    fn the_right_type_comes_before_the_documents_if_most_of_all_shards_have_it() {
         let map = building(format::V8).map.unwrap();
-        let shard = |violations, objection: &str| IndexProgress {
-            violations,
-            bad_values: vec!["ada".into()],
-            objection: objection.to_owned(),
-            ..Default::default()
+        let shard = |name: &str, documents, violations| {
+            let (mut census, body) = (Census::new(&map.indexes[0]), format!(r#"{{"name":{name}}}"#));
+            let source =
+                borough_query::index::row::Source { id: "a", sort: None, flags: 0, body: body.as_bytes() };
+            (0..documents).for_each(|_| census.add(source));
+            IndexProgress { violations, stored_types: census.counts(), ..Default::default() }
         };
-        for (explained, start) in [(9, "it needs numbers; delete the index"), (1, "6 documents need repair")]
+        for (strings, start) in
+            [(2, r#""name" is a number in the documents"#), (3, "3 documents need repair")]
         {
-            let reports = [&shard(explained, "it needs numbers"), &shard(5, "")];
+            let reports = [&shard("7", 3, 3), &shard(r#""ada""#, strings, 0)];
             let text = violations(&map, &map.indexes[0], &reports).unwrap();
             assert!(borough_proto::health::conditions::without_ids(&text).starts_with(start), "{text}");
-            assert_eq!(borough_proto::health::conditions::documents_to_repair(&text), Some(explained + 5));
+            assert_eq!(borough_proto::health::conditions::documents_to_repair(&text), Some(3));
         }
     }
 

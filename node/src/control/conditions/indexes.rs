@@ -90,7 +90,7 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
             );
             return Some(Kind::INDEX_BLOCKED.warning(subject, message, remedy));
         }
-        if let Some(objection) = builds::objection(facts.map, facts.observed, index.id) {
+        if let Some(objection) = builds::objection(facts.map, facts.observed, index) {
             let message = format!("the build of {subject} is blocked, so it serves no queries: {objection}");
             let remedy = format!(
                 "run `borough cluster cancel {}`, and create the index again; if the definition is right, repair the \

@@ -24,9 +24,9 @@ use crate::{Apply, View, keys};
 const DROP_KEYS_MAX: usize = 1000;
 /// How many violations a shard reports by name.
 const EXAMPLES_MAX: usize = 100;
-/// How much it reads to judge the types of an index that they block.
-const CENSUS_DOCUMENTS_MAX: usize = 64;
-const CENSUS_BYTES_MAX: usize = 256 << 10;
+/// A sample of types ends with this many values of each field, or after this many bytes.
+const SAMPLE_VALUES: u64 = 64;
+const SAMPLE_BYTES: usize = 256 << 10;
 /// Values of `w` records.
 pub(super) const DUPLICATE: Bytes = Bytes::from_static(b"d");
 pub(super) const BAD_VALUE: Bytes = Bytes::from_static(b"v");
@@ -107,31 +107,36 @@ pub fn progress<V: View + ?Sized>(
         let Some((id, sort)) = keys::parse_document_key(&key) else { continue };
         let list = if duplicate { &mut progress.duplicates } else { &mut progress.bad_values };
         list.push(sort.map_or_else(|| id.to_owned(), |sort| format!("{id}/{sort}")));
-        if !duplicate && progress.bad_values.len() == 1 {
-            progress.objection = objection(view, &index.info, key)?.unwrap_or_default();
-        }
     }
     Ok(progress)
 }
 
-/// What a few documents, from the misfit `first` on, say about the index's types.
-fn objection<V: View + ?Sized>(
-    view: &V,
-    index: &wire::IndexInfo,
-    first: Bytes,
-) -> Result<Option<String>, StoreError> {
+/// The [`Census::counts`] of the first documents. They lie in the order of hashes, so they are a random sample.
+///
+/// # Errors
+/// [`StoreError`] of the engine.
+pub fn stored_types<V: View + ?Sized>(view: &V, index: &wire::IndexInfo) -> Result<Vec<u64>, StoreError> {
     let (mut census, mut bytes) = (Census::new(index), 0);
-    let range = (Bound::Included(first), keys::collection_range(index.collection).1);
-    for entry in view.scan(range, false).take(CENSUS_DOCUMENTS_MAX) {
+    let add = |census: &mut Census<'_>, key: &[u8], value: &Bytes| {
+        census.add(ParsedKey::parse(key)?.source(&Record::decode(value)?));
+        Ok::<_, StoreError>(())
+    };
+    for entry in view.scan(keys::collection_range(index.collection), false) {
         let (key, value) = entry?;
-        let record = Record::decode(&value)?;
-        census.add(ParsedKey::parse(&key)?.source(&record));
-        bytes += value.len();
-        if bytes > CENSUS_BYTES_MAX {
+        add(&mut census, &key, &value)?;
+        bytes += key.len() + value.len();
+        if bytes > SAMPLE_BYTES || census.sparse(SAMPLE_VALUES).is_empty() {
             break;
         }
     }
-    Ok(census.objection())
+    // The sample has missed a rare field.
+    if !census.sparse(1).is_empty()
+        && let Some((key, _)) = violations(view, index.id, &[], 1)?.pop()
+        && let Some(value) = view.get(&key)?
+    {
+        add(&mut census, &key, &value)?;
+    }
+    Ok(census.counts())
 }
 
 impl<V: View + ?Sized> Apply<'_, V> {

@@ -8,6 +8,7 @@ use borough_proto::wire::{FieldKind, IndexField, IndexInfo};
 use super::row::{Source, rows_in};
 use crate::language::path::Lookup;
 use crate::language::rules::covers_in;
+use crate::planner::arrays;
 
 const UNINDEXABLE: &str = "has values that no index accepts, such as objects or very long strings";
 
@@ -79,6 +80,21 @@ impl<'a> Census<'a> {
         }
     }
 
+    /// For another process to [`merge`](Self::merge).
+    pub fn counts(mut self) -> Vec<u64> {
+        self.each_count().map(|count| *count).collect()
+    }
+
+    pub fn merge(&mut self, counts: &[u64]) {
+        self.each_count().zip(counts).for_each(|(own, more)| *own = own.saturating_add(*more));
+    }
+
+    fn each_count(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.fields.iter_mut().flat_map(|Counts { types, unindexable }| {
+            types.iter_mut().map(|(_, count)| count).chain([unindexable])
+        })
+    }
+
     /// The path of each field of which fewer than this many values were counted.
     pub fn sparse(&self, values: u64) -> Vec<&'a str> {
         let fields = self.index.fields.iter().zip(&self.fields);
@@ -120,13 +136,15 @@ impl<'a> Census<'a> {
             let path = &field.path;
             corrected.types = match counts.commonest() {
                 None => Types::Unindexable(format!("{path:?} {UNINDEXABLE}")),
-                Some((stored, _))
-                    if stored.array != field.array || (stored != field && guess.compared.contains(path)) =>
-                {
+                Some((stored, _)) if stored.array != field.array => Types::Mistaken(if stored.array {
+                    arrays::explain(path)
+                } else {
+                    arrays::explain_single(path)
+                }),
+                Some((stored, _)) if stored != field && guess.compared.contains(path) => {
                     let (stored, used) = (described(stored), described(field));
-                    let used = if guess.compared.contains(path) { &used } else { "a single value" };
                     Types::Mistaken(format!(
-                        "{path:?} is {stored} in the documents, and the query takes it for {used}"
+                        "{path:?} is {stored} in the documents, but is compared with {used}"
                     ))
                 }
                 Some((stored, is_uniform)) => {
@@ -200,12 +218,8 @@ mod tests {
             ),
             (false, &["1", "2", r#""3""#], r#"give "price" the same type in all documents"#),
             (false, &["null"], "check the guessed types"),
-            (
-                false,
-                &["[1]"],
-                "is an array of numbers in the documents, and the query takes it for a single value",
-            ),
-            (true, &["1"], "is a number in the documents, and the query takes it for a string"),
+            (false, &["[1]"], "is an array, which has no order"),
+            (true, &["1"], "is a number in the documents, but is compared with a string"),
         ] {
             let guess = Suggestion {
                 collection: "c".into(),

@@ -6,9 +6,10 @@ use borough_proto::health::conditions::{documents_to_repair, without_ids};
 use borough_proto::health::diagnostics::QueryShape;
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::OperationStatus;
-use borough_proto::rest::suggestion::Suggestion;
+use borough_proto::rest::suggestion::{Suggestion, Types};
 use borough_proto::wire::CollectionInfo;
 use borough_proto::wire::operate_request::Call as Request;
+use borough_query::Invalid;
 use borough_query::planner::search::Selection;
 use borough_reader::Reader;
 use tokio::time::Instant;
@@ -23,12 +24,19 @@ const SAMPLE_SECONDS: u64 = 60;
 
 /// `problem` with the types that the documents have, or with the reason why its index cannot become ready.
 pub async fn confirm(call: &Call<'_>, info: &CollectionInfo, mut problem: Problem) -> Problem {
+    let kind = ProblemType::of(&problem);
     if let Some(guess) = problem.suggestion().cloned() {
         if let Some(corrected) = correct(call, &guess).await {
-            problem.detail = problem.detail.replace(&guess.to_string(), &corrected.to_string());
+            problem.detail = match (&corrected.types, &problem.field) {
+                // A scan would not help either.
+                (Types::Mistaken(mistake), Some(field)) if kind == Some(ProblemType::NoIndex) => {
+                    Invalid::new(field, mistake).to_string()
+                }
+                _ => problem.detail.replace(&guess.to_string(), &corrected.to_string()),
+            };
             problem = problem.suggesting(Some(corrected));
         }
-    } else if ProblemType::of(&problem) == Some(ProblemType::IndexBuilding)
+    } else if kind == Some(ProblemType::IndexBuilding)
         && let Some(name) = &problem.index
         && let Some(detail) = blocked_build(call, info, name).await
     {

@@ -19,6 +19,7 @@ async fn works_as_given() -> Result<()> {
     cases.run("a suggested index has the stored types", stored_types(http)).await;
     cases.run("an index that could not be built is not suggested", impossible(http)).await;
     cases.run("a blocked build offers the right type first", blocked(http)).await;
+    cases.run("one stray value is blamed on its document", stray(http)).await;
     cases.run("every router lists the queries of all", statistics(&cluster)).await;
     cases.run("a caller learns only of what it may read", rights(http)).await;
     cases.finish().with_context(|| cluster.logs(10))
@@ -72,7 +73,7 @@ async fn impossible(http: &Http) -> Result<()> {
     flats(http, "rooms").await?;
     for (query, reason) in [
         (json!({"filter": r#"price = "7""#}), r#""price" is a number in the documents"#),
-        (json!({"filter": r#"tags = "a""#}), r#""tags" is an array of strings in the documents"#),
+        (json!({"filter": r#"tags = "a""#}), "write tags:VALUE"),
         (json!({"orderBy": "place"}), "such as objects"),
     ] {
         let problem = refusal(http, "rooms", &query).await?;
@@ -104,10 +105,29 @@ async fn blocked(http: &Http) -> Result<()> {
     .await?;
     let suggested = refusal(http, "houses", &json!({"filter": "price > 990"})).await?;
     check_eq!(json!(suggested.suggested_index)["fields"][0]["type"], json!("number"));
+    let branches = json!({"filter": r#"(city = "Rome" AND price = "7") OR id = "3""#});
+    http.post("/v1/houses:query", &branches).refused(ProblemType::IndexBuilding).await?;
     let said = borough(http, "index create houses main --field city --field price --wait", "", 1).await?.err;
     let (offered, blamed) = (said.rfind(OFFER), said.rfind("has the wrong type"));
     ensure!(offered.is_some() && offered < blamed, "{said}");
     Ok(())
+}
+
+/// The stray value is the only one of its shard.
+async fn stray(http: &Http) -> Result<()> {
+    http.create_collection("huts", &json!({})).await?;
+    load(http, "huts", [json!({"price": "free"}), json!({"price": 1}), json!({"price": 2})]).await?;
+    let index = json!({"fields": [{"field": "price", "type": "number"}]});
+    let created = http.put(&index_path("huts"), &index).expect(202).await?;
+    until(HEAL_LIMIT, "the data to be blamed", || async {
+        let operation = http.get(created.need("location")?).expect(200).await?.json()?;
+        ensure!(
+            operation["waits"].as_str().is_some_and(|waits| waits.starts_with("1 document")),
+            "{operation}"
+        );
+        Ok(())
+    })
+    .await
 }
 
 /// From here on, the cluster requires tokens.

@@ -91,6 +91,9 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
         return building(fit.index);
     }
+    if let Some(index) = (0..terms.nodes.len()).find_map(|place| awaited_by_branches(scope, terms, place)) {
+        return building(index);
+    }
     let (is_in_url, (missing, suggestion)) = (scope.search.is_in_url, missing(scope, terms).unzip());
     let advice = || {
         let (name, partial) =
@@ -130,6 +133,22 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     let mut problem = guess.iter().fold(problem, |problem, guess| problem.and(guess));
     (problem.can_scan, problem.needs_query) = (can_scan, needs_query);
     problem.suggesting(suggestion)
+}
+
+/// An index that will narrow `terms`, which no ready one does.
+fn awaited<'a>(scope: &Scope<'a>, terms: &Terms<'_>) -> Option<&'a wire::IndexInfo> {
+    let mut indexes = scope.fits(terms).into_iter().chain(scope.word_fits(terms)).map(|fit| fit.index);
+    indexes.find(|index| index.state() != IndexState::Ready)
+}
+
+/// An index that the `OR` in this place waits for, if none of its branches needs a new one.
+fn awaited_by_branches<'a>(
+    scope: &Scope<'a>,
+    terms: &Terms<'_>,
+    place: usize,
+) -> Option<&'a wire::IndexInfo> {
+    let unserved = terms.in_branches(place)?.into_iter().filter(|branch| scope.narrowest(branch).is_none());
+    unserved.map(|branch| awaited(scope, &branch)).collect::<Option<Vec<_>>>()?.pop()
 }
 
 /// The problem for a query that `index` will serve once it is ready.
@@ -180,7 +199,8 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
     let for_query = creation(scope, terms).map(|index| (index.to_string(), Some(index)));
     let for_branch = |place: usize| {
         let all = terms.in_branches(place)?.into_iter();
-        let unserved = all.filter(|branch| scope.narrowest(branch).is_none());
+        let unserved =
+            all.filter(|branch| scope.narrowest(branch).is_none() && awaited(scope, branch).is_none());
         let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
         needed.into_iter().next().map(|first| (format!("has a branch of OR that {first}"), Some(first)))
     };
