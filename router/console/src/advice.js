@@ -1,7 +1,7 @@
 // Explains why a search cannot run without an index, and offers the console's own remedies.
 import { ApiError, may } from "./api.js";
 import { showIndexes } from "./collections.js";
-import { button, bytes, capitalized, code, div, failure, h } from "./ui.js";
+import { button, bytes, capitalized, code, div, failure, h, sentence } from "./ui.js";
 
 /** Reading this much costs a cluster little, and usually takes one request. */
 export const SCAN_BYTES_MAX = 10 * 1024 ** 2;
@@ -29,10 +29,16 @@ export function refusal(name, error, rerun) {
   const fields = problem.suggestedIndex?.fields.map((part) => part.field).join(", ");
   const index = fields && [may("schema") ? "create" : "ask for", " an index on ", code(fields)];
   const create = createIndexButton(name, problem, () => rerun(false));
-  if (!problem.canScan) return index ? notice(["This search reads or sorts too much. Narrow it, or ", index, "."], create) : failure(error);
+  const caveat = problem.caveat && [" ", sentence(problem.caveat)];
+  const reason = problem.caveat ?? "an index needs a condition with =, IN, :, a range or a prefix";
+  const noIndex = `No index can help this search, because ${reason}.`;
+  if (!problem.canScan) {
+    if (!index && !caveat) return failure(error);
+    return notice(["This search reads or sorts too much. Narrow it", index ? [", or ", index, ".", caveat] : `. ${noIndex}`], create);
+  }
   return notice([
-    index ? "No index serves this search, and the" : "No index can help this search, because an index needs a condition with =, IN, :, a range or a prefix. The",
+    index ? "No index serves this search, and the" : `${noIndex} The`,
     ` console scans by itself only up to ${bytes(SCAN_BYTES_MAX)}. Choose `, h("b", {}, "Scan without an index"),
-    " to read the whole collection", index && [", or ", index], ".",
+    " to read the whole collection", index ? [", or ", index, ".", caveat] : ".",
   ], scan, create);
 }

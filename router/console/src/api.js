@@ -30,6 +30,16 @@ export class ApiError extends Error {
 /** @param {unknown} error @param {number[]} statuses */
 export const hasStatus = (error, ...statuses) => error instanceof ApiError && statuses.includes(error.status);
 
+/** @param {Call} request */
+export const isRead = ({ method, path }) => /GET|HEAD/.test(method) || /^[^?]*:(batchGet|query|aggregate)(\?|$)/.test(path);
+
+/** @param {Call} request @param {Answer} answer */
+export function errorOf(request, { response: { status, headers }, text }) {
+  const isProblem = headers.get("content-type") === "application/problem+json";
+  const outcome = status >= 500 && !isRead(request) ? "unknown" : undefined;
+  return new ApiError(isProblem ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });
+}
+
 /** Returns any response, including errors. @param {Call} request */
 export async function send({ method, path, headers, body }) {
   const all = new Headers(headers);
@@ -39,7 +49,7 @@ export async function send({ method, path, headers, body }) {
     const response = await fetch(BASE + path, { method, headers: all, body, signal, cache: "no-store" });
     return { response, text: await response.text() };
   } catch {
-    const outcome = method === "GET" || /:(batchGet|query$|aggregate$)/.test(path) ? undefined : "unknown";
+    const outcome = isRead({ method, path }) ? undefined : "unknown";
     throw new ApiError({ status: 0, detail: "The router did not respond", outcome });
   }
 }
@@ -52,9 +62,7 @@ export async function fetchText(request) {
   const { ok, status } = response;
   if (ok) return text;
   if (status === 401 && session.identity && session.token === token) session.onRejected();
-  const isProblem = response.headers.get("content-type") === "application/problem+json";
-  const outcome = status >= 500 && request.method !== "GET" ? "unknown" : undefined;
-  throw new ApiError(isProblem ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });
+  throw errorOf(request, { response, text });
 }
 
 /** @param {string} path @param {Values} [headers] */

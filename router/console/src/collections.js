@@ -2,8 +2,8 @@
 import { admin, get, hasStatus, may, query } from "./api.js";
 import { target } from "./store.js";
 import {
-  amount, ask, badge, button, byId, bytes, card, checkbox, code, dialog, div, field, form, go, h, labelled, message, muted, replace,
-  split, submit, table, toast, warning,
+  amount, ask, badge, button, byId, bytes, card, caution, checkbox, code, dialog, div, field, form, go, h, labelled, message, muted, replace,
+  sentence, split, submit, table, toast, warning,
 } from "./ui.js";
 import { checkUnchanged } from "./writes.js";
 
@@ -146,7 +146,7 @@ async function whenReady(index, action) {
 }
 
 /** @param {string} collection @param {Action} [created] Called again when the index is ready. @param {Suggestion} suggestion Fills in the form. */
-export async function showIndexes(collection, created, { suggestedIndex: suggested, suggestedName } = {}) {
+export async function showIndexes(collection, created, { suggestedIndex: suggested, suggestedName, caveat } = {}) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
   /** @param {Index} index @param {number} at @param {Index[]} all */
@@ -169,6 +169,7 @@ export async function showIndexes(collection, created, { suggestedIndex: suggest
       field("Fields", "fields", {
         required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.fields.map(spelled).join(", "),
       })),
+    caveat && caution(sentence(caveat)),
     muted(suggested
       ? "A field without a type is a string. The index will refuse documents with other types."
       : "For word search, list up to four fields like this: subject:words, body:words"),

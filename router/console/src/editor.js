@@ -25,12 +25,30 @@ const ttlOf = ({ ttl, never }) => (never ? "none" : ttl && `${ttl}s`);
 /** @param {string} title @param {Node} content */
 const open = (title, content) => Object.assign(dialog(title, content), { className: "wide" });
 
+/** Shared, so that closing the dialog does not forget an attempt. */
+const writeNew = writer("creations");
+
+/**
+ * Asks, and works out the effects again just before it deletes. If they differ, it shows them instead and calls `outdated`.
+ * @param {string} title @param {string} label @param {() => Promise<Child>} effects @param {Action} action @param {Action} [outdated]
+ */
+async function askToDelete(title, label, effects, action, outdated) {
+  const shown = div("stack", await effects());
+  ask(title, shown, submit(label, "danger"), async () => {
+    const before = shown.textContent;
+    replace(shown, await effects());
+    if (shown.textContent === before) return action();
+    outdated?.();
+    throw new Error("Not deleted: what this deletes has changed. Check it above, and confirm again.");
+  });
+}
+
 /** @param {Collection} collection @param {Action} changed */
 export function createDocument({ name, sortKey, defaultTtl }, changed) {
-  const [area, write] = [textArea("{}", "Document"), writer()];
+  const area = textArea("{}", "Document");
   const element = open(`New document in ${name}`, form(
     async ({ id, sort, ...values }) => {
-      await save(write, { collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttlOf(values));
+      await save(writeNew, { collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttlOf(values));
       element.close();
       toast("Document created");
       changed();
@@ -87,9 +105,9 @@ export async function editDocument(key, changed) {
     area.focus();
   }
 
-  async function confirmDelete() {
+  function confirmDelete() {
     const base = seen;
-    ask("Delete this document?", [code(title), await consequences(key)], submit("Delete", "danger"),
+    return askToDelete("Delete this document?", "Delete", async () => [code(title), await consequences(key)],
       () => finish("deleted", remove(write, key, base)));
   }
 
@@ -99,13 +117,19 @@ export async function editDocument(key, changed) {
 }
 
 /** @param {string} collection @param {string} id @param {Action} changed */
-export async function deleteItems(collection, id, changed) {
-  // An id with too many items to count must still be deletable.
-  const items = await countAll(collection, id).then((count) => plural(count, "item"), () => "all items, which could not be counted,");
-  const content = [code(`${collection} / ${id}`), caution(`This deletes ${items} and ignores any filter or range of sort keys.`)];
-  const write = writer();
-  ask("Delete all items of this id?", [content, await consequences({ collection, id }, true)], submit("Delete items", "danger"), async () => {
+export function deleteItems(collection, id, changed) {
+  let write = writer();
+  return askToDelete("Delete all items of this id?", "Delete items", async () => {
+    const others = await consequences({ collection, id }, true);
+    // An id with too many items to count must still be deletable.
+    const items = await countAll(collection, id).then((count) => plural(count, "item"), () => "all items, which could not be counted,");
+    return [code(`${collection} / ${id}`), caution(`This deletes ${items} and ignores any filter or range of sort keys.`), others];
+  }, async () => {
     const total = await removeAll(write, collection, id).finally(changed);
     toast(`Deleted ${plural(total, "item")}`);
+  }, () => {
+    // The key of an earlier attempt would only repeat its result.
+    write = writer();
+    changed();
   });
 }

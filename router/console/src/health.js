@@ -3,7 +3,7 @@ import { createIndexButton } from "./advice.js";
 import { admin } from "./api.js";
 import { live, loaded, polled, watch } from "./live.js";
 import { problem, standbyCard } from "./problems.js";
-import { badge, button, card, code, div, duration, empty, facts, h, heading, muted, number, patch, table, time } from "./ui.js";
+import { badge, button, card, code, div, duration, empty, facts, h, heading, muted, number, patch, sentence, table, time } from "./ui.js";
 
 const EVENTS_SHOWN = 25;
 
@@ -43,11 +43,13 @@ function eventItem({ timeMs, severity, kind, message }) {
 
 /** @param {QueryShape} query */
 function shapeRow(query) {
-  const { collection, shape, requests, totalMs, advice, index, suggestedIndex } = query;
-  const needs = suggestedIndex ? ["needs an index on ", code(suggestedIndex.fields.map((part) => part.field).join(", "))] : advice;
+  const { collection, shape, requests, totalMs, advice, index, suggestedIndex, caveat } = query;
+  const needs = suggestedIndex
+    ? ["needs an index on ", code(suggestedIndex.fields.map((part) => part.field).join(", "))]
+    : caveat ? `no index can help, because ${caveat}` : advice;
   return [
     div("wrap", code(`${collection}: ${shape}`)), number(requests), duration(totalMs), index ?? "–",
-    div("wrap", div("", needs ?? "–"), createIndexButton(collection, query)),
+    div("wrap", div("", needs ?? "–"), suggestedIndex && caveat && div("muted", sentence(caveat)), createIndexButton(collection, query)),
   ];
 }
 

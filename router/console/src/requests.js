@@ -1,7 +1,8 @@
 // The requests page: sends any request to the router and keeps a history for this tab.
-import { ApiError, BASE, send, session } from "./api.js";
+import { BASE, errorOf, isRead, send, session } from "./api.js";
 import { curl } from "./curl.js";
 import { pretty } from "./json.js";
+import { showSecret } from "./tokens.js";
 import {
   badge, button, bytes, card, code, copyable, dialog, discarding, div, duration, empty, facts, form, h, heading, labelled, muted, replace, shorten,
   submit,
@@ -16,13 +17,13 @@ const SHOWN_MAX = 200_000;
 let history;
 /** @type {Draft | undefined} What was typed since the last request. It stays while the user is on other pages. */
 let unsent;
-const write = writer();
+const write = writer("requests");
 
 export const hasUnsent = () => Boolean(unsent);
 
 /** @param {Draft} entry */
 function remember(entry) {
-  history = [entry, ...history].slice(0, HISTORY_MAX);
+  history = [...new Set([entry, ...history])].slice(0, HISTORY_MAX);
   // Large requests stay in memory only, to fit the storage quota.
   sessionStorage.setItem("history", JSON.stringify(history.filter((draft) => JSON.stringify(draft).length < 32_000)));
 }
@@ -46,22 +47,22 @@ function toRequest({ method, path, headers: lines, body: text }) {
   return { method, path, headers, body };
 }
 
-/** Adds an idempotency key to a write, except by filter, where a key changes what it does. @param {Call} request */
-async function sendOnce(request) {
-  if (/GET|HEAD/.test(request.method) || /Many(\?|$)/.test(request.path)) return send(request);
-  /** @type {Awaited<ReturnType<typeof send>> | undefined} */
+/** Returns any response, including errors. @param {Call} request @param {(request: Call) => Promise<Answer>} transmit */
+async function sendOnce(request, transmit) {
+  if (isRead(request)) return transmit(request);
+  /** @type {Answer | undefined} */
   let answer;
   return write(request, async (keyed) => {
-    answer = await send(keyed);
-    const { status } = answer.response;
-    if (status >= 400) throw new ApiError({ status, detail: "" });
+    answer = await transmit(keyed);
+    if (!answer.response.ok) throw errorOf(request, answer);
     return answer;
   }).catch((error) => answer ?? Promise.reject(error));
 }
 
-/** @param {number} status */
-const statusBadge = (status, text = "") =>
-  badge(status < 400 ? "done" : status < 500 ? "suspect" : "failed", `${status} ${text}`.trim());
+/** @param {number} [status] */
+const statusBadge = (status, text = "") => (status
+  ? badge(status < 400 ? "done" : status < 500 ? "suspect" : "failed", `${status} ${text}`.trim())
+  : badge("warning", "no response"));
 
 /** @param {string} json */
 function highlight(json) {
@@ -104,19 +105,27 @@ export function requests(root) {
 
   function showHistory() {
     const entries = history.map((entry) =>
-      button([div("clip", code(h("b", {}, entry.method), " ", entry.path)), statusBadge(entry.status ?? 0)],
+      button([div("clip", code(h("b", {}, entry.method), " ", entry.path)), statusBadge(entry.status)],
         () => discarding(hasUnsent(), () => restore(entry))));
     replace(list, entries.length ? entries : empty("No requests yet."));
   }
 
   async function run() {
     replace(output);
-    const [entry, typed, started] = [draft(), unsent, performance.now()];
-    const { response, text } = await sendOnce(toRequest(entry));
+    const [entry, typed] = [draft(), unsent];
+    let started = 0;
+    const { response, text } = await sendOnce(toRequest(entry), (request) => {
+      // A reload restores the request even if no response arrives.
+      remember(entry);
+      started = performance.now();
+      return send(request);
+    }).then((answer) => {
+      remember(Object.assign(entry, { status: answer.response.status }));
+      return answer;
+    }).finally(showHistory);
     if (unsent === typed) unsent = undefined;
     replace(output, responseCard(response, text, performance.now() - started));
-    remember({ ...entry, status: response.status });
-    showHistory();
+    if (response.ok && entry.method === "POST" && /^\/admin\/v1\/tokens(\?|$)/.test(entry.path)) showSecret(JSON.parse(text).token);
   }
 
   const showCurl = () => dialog("Copy as curl", copyable("Command", curl(BASE, toRequest(draft()), Boolean(session.token))));

@@ -7,6 +7,13 @@ import { checkUnchanged } from "./writes.js";
 
 const RIGHTS = ["read", "write", "admin", "monitor", "backup", "schema"];
 
+/** Until the secret is copied, it is guarded like a draft. @param {string} token */
+export function showSecret(token) {
+  const element = dialog("Token created", caution("Copy it now. It cannot be shown again."), copyable("Token", token));
+  element.classList.add("uncopied");
+  element.oncopy = () => element.classList.remove("uncopied");
+}
+
 /** @param {Action} changed */
 function createToken(changed) {
   const element = dialog("New token", form(
@@ -23,7 +30,7 @@ function createToken(changed) {
         throw new Error(`${error.message}. If its secret never reached you, revoke it and create it again.`, { cause: error });
       });
       element.close();
-      dialog("Token created", caution("Copy it now. It cannot be shown again."), copyable("Token", token));
+      showSecret(token);
       await changed();
     },
     div("fields",

@@ -13,8 +13,11 @@ interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
 type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
 
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string }
+interface Answer { response: Response; text: string }
+/** A write whose outcome is unknown. `warned` is set once the user has agreed to go on with another. */
+interface Attempt { key: string; at: number; warned?: boolean }
 type Writer = <T>(request: Call, send: (request: Call) => Promise<T>) => Promise<T>;
-interface Suggestion { suggestedIndex?: Pick<Index, "fields" | "where"> & { scope?: string }; suggestedName?: string }
+interface Suggestion { suggestedIndex?: Pick<Index, "fields" | "where"> & { scope?: string }; suggestedName?: string; caveat?: string }
 interface Problem extends Suggestion {
   status: number; type?: string; detail: string; outcome?: string; canScan?: boolean;
 }

@@ -6,6 +6,7 @@ export * from "./dom.js";
 export * from "./format.js";
 
 const ROWS_MAX = 500;
+const EDITABLE = ":is(input, textarea, select):is(:not([readonly]), .held)";
 const TONES = {
   good: ["up", "healthy", "done", "ready", "enforced"],
   info: ["moving", "running", "copying", "starting", "draining", "building", "checking", "standby"],
@@ -93,11 +94,33 @@ export const button = (label, action, props = {}) =>
 /** @param {string} label */
 export const submit = (label, style = "primary") => h("button", { class: style }, label);
 
+/**
+ * Keeps the fields of open dialogs as they are while `action` runs, because it may close them. Disabled fields would lose the focus.
+ * @param {Action} action
+ */
+async function holdingFields(action) {
+  const released = new AbortController();
+  const { signal } = released;
+  for (const control of /** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`dialog[open] ${EDITABLE}:not(.held)`))) {
+    const { value, checked } = control;
+    const hold = (/** @type {boolean} */ on) => control.toggleAttribute("readonly", control.classList.toggle("held", on));
+    hold(true);
+    // `readonly` has no effect on checkboxes and lists.
+    control.addEventListener("input", () => Object.assign(control, { value, checked }), { signal });
+    signal.addEventListener("abort", () => hold(false));
+  }
+  try {
+    await action();
+  } finally {
+    released.abort();
+  }
+}
+
 /** Ctrl+Enter also submits, unless the form confirms something dangerous. @param {Submit} action @param {Child[]} children */
 export function form(action, ...children) {
   const element = h("form", { autocomplete: "off", spellcheck: "false", autocapitalize: "off" }, children, div("errors"));
   const values = () => Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value)]));
-  element.onsubmit = (event) => act(event, () => action(values()));
+  element.onsubmit = (event) => act(event, () => holdingFields(() => action(values())));
   element.onkeydown = (event) => {
     if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
     event.preventDefault();
@@ -142,10 +165,11 @@ const initial = new WeakMap();
 
 /** @param {Element} element */
 const entered = (element) => JSON.stringify([.../** @type {NodeListOf<HTMLInputElement>} */ (
-  element.querySelectorAll(":is(input, textarea, select):not([readonly])"))].map(({ value, checked }) => [value, checked]));
+  element.querySelectorAll(EDITABLE))].map(({ value, checked }) => [value, checked]));
 
 /** What is typed to confirm a dangerous action is no draft. @param {Element} element */
-const isEdited = (element) => !element.querySelector(".danger") && entered(element) !== initial.get(element);
+const isEdited = (element) =>
+  element.matches(".uncopied") || (!element.querySelector(".danger") && entered(element) !== initial.get(element));
 
 export const openDialogs = () => [...document.querySelectorAll("dialog")].filter(({ open }) => open);
 
@@ -153,7 +177,7 @@ export const hasEditedDialog = () => openDialogs().some(isEdited);
 
 /** Runs `action`, but asks first if that loses a draft. @param {boolean} hasDraft @param {Action} action */
 export function discarding(hasDraft, action) {
-  const title = "Discard your changes?";
+  const title = document.querySelector(".uncopied") ? "Discard the token without copying it?" : "Discard your changes?";
   if (!hasDraft) return action();
   openDialogs().find(({ ariaLabel }) => ariaLabel === title)?.close();
   ask(title, null, submit("Discard", "danger"), action);
@@ -196,6 +220,7 @@ export function ask(title, content, confirm, action) {
     await action(values);
     element.close();
   }, content, div("row end", confirm)));
+  return element;
 }
 
 /** Shows the page at `hash`, even if it is the current one, once the calling dialog has closed. @param {string} hash */

@@ -27,7 +27,7 @@ test("a new token sees what its rights cover until it is revoked", async (t) => 
   await admin.press("New token");
   await admin.submit({ Name: "shop", "Collections, comma-separated": "orders", "Partition (id)": "42" }, "Create");
   const token = await admin.field("Token").inputValue();
-  await admin.press("Close");
+  for (const button of ["Copy", "Close"]) await admin.press(button);
   await admin.dialogsClosed();
   await admin.seesRow(/shop read orders, partition 42/);
   assert.ok(!(await admin.page.content()).includes(token));

@@ -84,3 +84,25 @@ test("Health creates the index that a slow query lacks", async (t) => {
   await user.press("Operations", "link");
   await user.seesRow(/index tents\/byPrice done/);
 });
+
+test("the server's caveat is shown with a suggested index, or instead of one", async (t) => {
+  const user = await searchLarge(t, "lofts", {});
+  const writes = Array.from({ length: 100 }, (_, n) => ({ put: { id: `m${n}`, document: { mix: n === 5 ? "x" : n, address: { n } } } }));
+  await cluster.call("POST", "/v1/lofts:batchWrite", { writes });
+  await user.submit({ "Order by": "address" }, "Search");
+  await user.sees(/No index can help this search, because .*address/);
+  assert.equal(await user.top.getByRole("button", { name: "Create index…" }).count(), 0);
+
+  const caveat = /The documents have several types in "mix".*\./;
+  await user.submit({ "Order by": "mix" }, "Search");
+  await user.sees(caveat);
+  await user.press("Create index…");
+  await user.field("Fields").waitFor();
+  await user.sees(caveat);
+  for (const button of ["Close", "Scan without an index"]) await user.press(button);
+  await user.sees("and sorted the matches");
+  await user.press("Health", "link");
+  await user.top.getByRole("row", { name: caveat }).getByRole("button", { name: "Create index…" }).first().click();
+  await user.field("Fields").waitFor();
+  await user.sees(caveat);
+});

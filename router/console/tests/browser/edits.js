@@ -180,6 +180,126 @@ test("a write whose response was lost is applied once", async (t) => {
   assert.equal((await read("/v1/lost:count")).count, 4);
 });
 
+/** Sends a POST on the Requests page, and loses the response. @param {User} user @param {string} path @param {object} body */
+async function losePost(user, path, body) {
+  await user.press("Requests", "link");
+  await user.top.getByRole("combobox").selectOption("POST");
+  await loseResponse(user, RegExp(`${path}$`));
+  await user.submit({ Path: path, Body: JSON.stringify(body) }, "Send");
+  await user.sees("may or may not have been applied");
+}
+
+test("a write by filter is sent again only after a question", async (t) => {
+  const user = await browse(t, "many");
+  await cluster.call("PUT", "/v1/many/a", { n: 0 });
+  await losePost(user, "/v1/many:updateMany", { filter: "n>=0", scan: true, update: { add: { n: 1 } } });
+  await user.press("Send");
+  await user.sees("it may be applied twice");
+  await user.press("Close");
+  await user.sees("Not sent.");
+  assert.equal((await read("/v1/many/a")).n, 1);
+  for (const button of ["Send", "Send anyway"]) await user.press(button);
+  await user.sees("200 OK");
+  assert.equal((await read("/v1/many/a")).n, 2);
+});
+
+test("a request keeps its key over a reload, and asks once the key may have expired", async (t) => {
+  const user = await browse(t, "reloaded");
+  user.page.on("dialog", (question) => question.accept());
+  await losePost(user, "/v1/reloaded", { n: 1 });
+  await user.page.reload();
+  await user.sees("no response");
+  await user.press("Send");
+  await user.sees("201 Created");
+  assert.equal((await read("/v1/reloaded:count")).count, 2);
+
+  await losePost(user, "/v1/reloaded", { n: 2 });
+  await user.page.clock.setFixedTime(Date.now() + 2 * 3600e3);
+  await user.press("Send");
+  await user.sees("it may be applied twice");
+});
+
+test("a changed write asks while the outcome of an earlier one is unknown", async (t) => {
+  const user = await browse(t, "typos");
+  await user.press("New document");
+  await loseResponse(user, /v1\/typos\??$/);
+  await user.submit({ Document: '{"by":"tpyo"}' }, "Create");
+  await user.sees("may or may not have been applied");
+  await user.submit({ Document: DRAFT }, "Create");
+  await user.sees("both may be applied");
+  await user.press("Close");
+  await user.sees("Not sent.");
+  for (const button of ["Close", "Discard", "New document"]) await user.press(button);
+  await user.submit({ Document: DRAFT }, "Create");
+  await user.sees("both may be applied");
+  assert.equal((await read("/v1/typos:count")).count, 2);
+  await user.press("Send anyway");
+  await user.sees("3 documents");
+  for (const button of ["New document", "Create"]) await user.press(button);
+  await user.sees("4 documents");
+});
+
+test("fields keep their values and the focus while a save is in flight", async (t) => {
+  const user = await browse(t, "slow");
+  const { promise, resolve } = Promise.withResolvers();
+  await user.page.route(/:batchWrite/, (route) => promise.then(() => route.abort()), { times: 1 });
+  await user.press("a");
+  await user.field("Document").fill(DRAFT);
+  await user.page.keyboard.press("Control+Enter");
+  await user.page.keyboard.type("lost");
+  await user.press("Never expire", "checkbox");
+  assert.equal(await user.field("Never expire").isChecked(), false);
+  await user.tabTo(user.field("Document"));
+  resolve(null);
+  await idle(user);
+  await user.page.keyboard.type(" ");
+  assert.equal(await user.field("Document").inputValue(), `${DRAFT} `);
+});
+
+test("a deletion is refused if it reaches more than was shown", async (t) => {
+  const user = await browse(t, "teams");
+  await cluster.call("PUT", "/admin/v1/collections/players", { sortKey: true });
+  await cluster.call("PUT", "/admin/v1/collections/players/references/team", { field: "id", to: "teams", onDelete: "cascade" });
+  for (const button of ["a", "Delete…"]) await user.press(button);
+  await user.sees("Delete this document?");
+  await cluster.call("PUT", "/v1/players/a/1", {});
+  await user.press("Delete");
+  await user.sees("Not deleted");
+  await user.sees("Also deletes 1 document in players");
+
+  await user.page.goto(`${cluster.url}/console#documents?collection=players&id=a`);
+  await user.press("Delete all items…");
+  await user.sees("This deletes 1 item");
+  await cluster.call("PUT", "/v1/players/a/2", {});
+  await user.press("Delete items");
+  await user.sees("Not deleted");
+  await user.sees("This deletes 2 items");
+  assert.equal((await read("/v1/players/a")).items.length, 2);
+  await user.press("Delete items");
+  await user.sees("Deleted 2 items");
+});
+
+test("Back, reload and Esc ask before they discard a secret that was not copied", async (t) => {
+  const user = await browse(t, "secrets");
+  await user.press("Tokens", "link");
+  await user.press("New token");
+  await user.submit({ Name: "once" }, "Create");
+  await user.sees("Copy it now");
+  for (const leave of [() => user.page.evaluate(() => history.back()), () => user.page.keyboard.press("Escape")]) {
+    await leave();
+    await user.sees("Discard the token without copying it?");
+    await user.press("Close");
+  }
+  await declineReload(user);
+  for (const button of ["Copy", "Close"]) await user.press(button);
+  await user.dialogsClosed();
+
+  await user.press("Requests", "link");
+  await user.top.getByRole("combobox").selectOption("POST");
+  await user.submit({ Path: "/admin/v1/tokens", Body: '{"name":"raw","rights":["read"]}' }, "Send");
+  await user.sees("Copy it now");
+});
+
 test("a repeated deletion of all items spares newer ones", async (t) => {
   await cluster.call("PUT", "/admin/v1/collections/items", { sortKey: true });
   await cluster.call("PUT", "/v1/items/a/old", {});
