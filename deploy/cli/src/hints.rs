@@ -4,6 +4,7 @@ use borough_client::Error;
 use borough_launch::shell::quoted;
 use borough_net::http_client::BadCertificate;
 use borough_proto::rest::http_api::{IndexDefinition, IndexScope};
+use serde_json::json;
 
 const CHECK_ADDRESS: &str = "check that --router or BOROUGH_ROUTER points at a running router";
 
@@ -24,7 +25,12 @@ pub fn index_command(collection: &str, name: &str, index: &IndexDefinition) -> S
             [(field.ignore_case, ":ignore-case"), (field.array, ":array"), (field.descending, ":desc")];
         let options =
             String::from_iter(options.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text));
-        words.push(format!("--field={}", quoted(&format!("{}:{}{options}", field.field, field.kind))));
+        // The flag takes a bare comma for a list of fields.
+        let path = match field.field.as_str() {
+            path if path.starts_with('.') || !path.contains(',') => path.to_owned(),
+            path => format!(".{}", String::from_iter(path.split('.').map(|name| json!([name]).to_string()))),
+        };
+        words.push(format!("--field={}", quoted(&format!("{path}:{}{options}", field.kind))));
     }
     words.extend((index.scope == IndexScope::Partition).then(|| "--scope=partition".to_owned()));
     words.join(" ") + " --wait"
@@ -58,10 +64,6 @@ fn hint(error: &Error) -> Option<&'static str> {
         // If the router has answered, its address is right.
         Error::DeadlineExceeded { last: Some(last), .. } => return hint(last),
         Error::DeadlineExceeded { .. } | Error::NotBorough(_) => CHECK_ADDRESS,
-        // The index serves only a changed query, or an older data format keeps it out of `suggestedIndex`.
-        Error::Invalid(refusal) if refusal.problem.detail.contains("create it with PUT") => {
-            "to create the index, run `borough index create COLLECTION NAME --field PATH:TYPE ... --wait`"
-        }
         Error::Invalid(refusal) if refusal.problem.can_scan => "to read the whole collection, add --scan",
         Error::Invalid(refusal) if refusal.problem.needs_query => {
             "`borough query COLLECTION --filter ... --scan` needs no index, and counts with --total-size"

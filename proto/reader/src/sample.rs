@@ -18,8 +18,8 @@ const SHARD_BYTES_MAX: u32 = 256 << 10;
 /// A census wants this many values of each field.
 const VALUES: u32 = 32;
 /// To find them for a rare field, it reads this much of a few shards at a time.
-const SEARCHED_ROWS: u32 = 5000;
-const SEARCHED_BYTES: u32 = 2 << 20;
+const SEARCHED_ROWS: u32 = 25_000;
+const SEARCHED_BYTES: u32 = 16 << 20;
 const SEARCHED_SHARDS: usize = 4;
 /// A sample may take this part of the request's remaining time.
 const TIME_PART: u32 = 4;

@@ -82,6 +82,10 @@ pub struct QueryShape {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub suggested_name: Option<String>,
+    /// What to know before creating that index, or why none is possible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub caveat: Option<String>,
 }
 
 /// What `borough doctor` checks besides the cluster status.

@@ -51,6 +51,24 @@ impl Suggestion {
         let definition = IndexDefinition { folding: None, ..Index::from(&self.index).definition() };
         (Some(definition), Some(self.index.name.clone()))
     }
+
+    /// What to know before creating the index, or why it is not possible.
+    pub fn caveat(&self) -> Option<String> {
+        let of_types = match &self.types {
+            Types::Guessed => {
+                Some("check the guessed types, because an index rejects writes of any other type".to_owned())
+            }
+            Types::Known => None,
+            Types::Mixed(path) => Some(format!(
+                "the documents have several types in {path:?}, so the build waits until they all have one"
+            )),
+            Types::Mistaken(reason) | Types::Unindexable(reason) => return Some(reason.clone()),
+        };
+        let folded = self.index.fields.iter().filter(|field| field.ignore_case);
+        let of_case =
+            folded.map(|field| format!("with this index, all queries ignore case in {:?}", field.path));
+        Some(Vec::from_iter(of_types.into_iter().chain(of_case)).join("; ")).filter(|text| !text.is_empty())
+    }
 }
 
 impl fmt::Display for Suggestion {
@@ -58,13 +76,10 @@ impl fmt::Display for Suggestion {
         let Self { collection, index, .. } = self;
         let paths: Vec<_> = index.fields.iter().map(|field| field.path.as_str()).collect();
         write!(f, "needs an index on ({})", paths.join(", "))?;
-        match &self.types {
-            Types::Guessed => f.write_str(
-                "; check the guessed types, because an index rejects writes of any other type, then ",
-            )?,
-            Types::Known => f.write_str("; ")?,
-            Types::Mixed(path) => write!(f, "; give {path:?} the same type in all documents, then ")?,
-            Types::Mistaken(reason) | Types::Unindexable(reason) => return write!(f, ", but {reason}"),
+        match (&self.types, self.caveat()) {
+            (Types::Mistaken(reason) | Types::Unindexable(reason), _) => return write!(f, ", but {reason}"),
+            (_, Some(caveat)) => write!(f, "; {caveat}; ")?,
+            (_, None) => f.write_str("; ")?,
         }
         let fields = index.fields.iter().map(|field| {
             let array = if field.array { r#","array":true"# } else { "" };

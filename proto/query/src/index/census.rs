@@ -1,6 +1,7 @@
 //! Counts the types that documents hold in the fields of an index, to tell a wrong definition from wrong data.
 
 use borough_proto::data::work::Work;
+use borough_proto::limits::INDEX_VALUE_BYTES_MAX;
 use borough_proto::rest::http_api::FieldType;
 use borough_proto::rest::suggestion::{Suggestion, Types};
 use borough_proto::wire::{FieldKind, IndexField, IndexInfo};
@@ -17,6 +18,8 @@ const UNINDEXABLE: &str = "has values that no index accepts, such as objects or 
 pub struct Census<'a> {
     index: &'a IndexInfo,
     fields: Vec<Counts>,
+    /// The documents whose values fit one by one: those whose values also fit together, and the others.
+    sizes: [u64; 2],
 }
 
 #[derive(Debug)]
@@ -42,15 +45,21 @@ impl Counts {
         Self { types: fields.map(alone).collect(), unindexable: 0 }
     }
 
-    fn add<'a>(&mut self, document: Source<'a>, lookup: &Lookup<'a, '_>) {
-        for (index, count) in &mut self.types {
+    /// Returns whether the value fits the field as it is defined.
+    fn add<'a>(&mut self, document: Source<'a>, lookup: &Lookup<'a, '_>) -> bool {
+        for (place, (index, count)) in self.types.iter_mut().enumerate() {
             if let Ok(rows) = rows_in(index, document, lookup) {
                 // Null and an empty array show no type.
                 *count += u64::from(!rows.is_empty());
-                return;
+                return place == 0;
             }
         }
         self.unindexable += 1;
+        false
+    }
+
+    fn fitting(&self) -> u64 {
+        self.types.first().map_or(0, |(_, count)| *count)
     }
 
     fn total(&self) -> u64 {
@@ -69,15 +78,32 @@ impl<'a> Census<'a> {
     /// It has no fields for a word index or a reference, which name no types.
     pub fn new(index: &'a IndexInfo) -> Self {
         let fields = index.fields.iter().filter(|_| !index.has_words() && index.reference.is_none());
-        Self { index, fields: fields.map(|field| Counts::new(field, index.defined_in)).collect() }
+        Self {
+            index,
+            fields: fields.map(|field| Counts::new(field, index.defined_in)).collect(),
+            sizes: [0; 2],
+        }
     }
 
     pub fn add(&mut self, document: Source<'_>) {
         let work = Work::unlimited();
         let lookup = Lookup::new(document.body, &work);
-        if covers_in(self.index, document, &lookup) == Some(true) {
-            self.fields.iter_mut().for_each(|counts| counts.add(document, &lookup));
+        if covers_in(self.index, document, &lookup) != Some(true) {
+            return;
         }
+        let each_fits =
+            self.fields.iter_mut().fold(true, |fits, counts| counts.add(document, &lookup) & fits);
+        if each_fits && self.fields.len() > 1 {
+            let [fitting, too_large] = &mut self.sizes;
+            *(if rows_in(self.index, document, &lookup).is_ok() { fitting } else { too_large }) += 1;
+        }
+    }
+
+    fn excess(&self) -> Option<String> {
+        let [fitting, too_large] = self.sizes;
+        (too_large > fitting).then(|| {
+            format!("the documents' values together exceed an index's limit of {INDEX_VALUE_BYTES_MAX} bytes")
+        })
     }
 
     /// For another process to [`merge`](Self::merge).
@@ -90,9 +116,10 @@ impl<'a> Census<'a> {
     }
 
     fn each_count(&mut self) -> impl Iterator<Item = &mut u64> {
-        self.fields.iter_mut().flat_map(|Counts { types, unindexable }| {
+        let of_fields = self.fields.iter_mut().flat_map(|Counts { types, unindexable }| {
             types.iter_mut().map(|(_, count)| count).chain([unindexable])
-        })
+        });
+        of_fields.chain(self.sizes.iter_mut())
     }
 
     /// The path of each field of which fewer than this many values were counted.
@@ -122,7 +149,8 @@ impl<'a> Census<'a> {
                 )
             })
         };
-        let all: Vec<_> = self.index.fields.iter().zip(&self.fields).filter_map(of_field).collect();
+        let all: Vec<_> =
+            self.index.fields.iter().zip(&self.fields).filter_map(of_field).chain(self.excess()).collect();
         (!all.is_empty()).then(|| all.join("; "))
     }
 
@@ -134,30 +162,31 @@ impl<'a> Census<'a> {
         }
         for (field, counts) in corrected.index.fields.iter_mut().zip(&self.fields) {
             let path = &field.path;
-            corrected.types = match counts.commonest() {
-                None => Types::Unindexable(format!("{path:?} {UNINDEXABLE}")),
-                Some((stored, _)) if stored.array != field.array => Types::Mistaken(if stored.array {
-                    arrays::explain(path)
-                } else {
-                    arrays::explain_single(path)
-                }),
-                Some((stored, _)) if stored != field && guess.compared.contains(path) => {
-                    let (stored, used) = (described(stored), described(field));
-                    Types::Mistaken(format!(
-                        "{path:?} is {stored} in the documents, but is compared with {used}"
-                    ))
-                }
-                Some((stored, is_uniform)) => {
-                    if !is_uniform {
-                        corrected.types = Types::Mixed(path.clone());
-                    }
-                    *field = stored.clone();
-                    continue;
-                }
+            let Some((stored, is_uniform)) = counts.commonest() else {
+                return Suggestion {
+                    types: Types::Unindexable(format!("{path:?} {UNINDEXABLE}")),
+                    ..guess.clone()
+                };
             };
-            break;
+            let mistake = match (field.array, stored.array) {
+                (false, true) => Some(arrays::explain(path)),
+                (true, false) => Some(arrays::explain_single(path)),
+                _ => (stored != field && guess.compared.contains(path)).then(|| {
+                    let (stored, used) = (described(stored), described(field));
+                    format!("{path:?} is {stored} in the documents, but is compared with {used}")
+                }),
+            };
+            if !is_uniform {
+                corrected.types = Types::Mixed(path.clone());
+            }
+            match mistake {
+                None => *field = stored.clone(),
+                // The query may be meant for the few documents that have its type.
+                Some(_) if counts.fitting() > 0 => {}
+                Some(mistake) => return Suggestion { types: Types::Mistaken(mistake), ..guess.clone() },
+            }
         }
-        corrected
+        Suggestion { types: self.excess().map_or(corrected.types, Types::Unindexable), ..corrected }
     }
 }
 
@@ -216,7 +245,8 @@ mod tests {
                 &["1", "null"][..],
                 r#"(price); create it with PUT /admin/v1/collections/c/indexes/i {"fields":[{"field":"price","type":"number"}]}"#,
             ),
-            (false, &["1", "2", r#""3""#], r#"give "price" the same type in all documents"#),
+            (false, &["1", "2", r#""3""#], r#"several types in "price""#),
+            (true, &["1", "2", r#""3""#], r#""type":"string""#),
             (false, &["null"], "check the guessed types"),
             (false, &["[1]"], "is an array, which has no order"),
             (true, &["1"], "is a number in the documents, but is compared with a string"),

@@ -169,6 +169,10 @@ pub struct ProblemMembers {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
     pub collection: Option<String>,
+    /// What to know before creating that index, or why none is possible.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = String, required = false))]
+    pub caveat: Option<String>,
     /// No index can serve the filter of a URL, but `:query` can scan for it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_query: bool,
@@ -220,6 +224,7 @@ impl Problem {
             suggested_index: None,
             suggested_name: None,
             collection: None,
+            caveat: None,
             needs_query: false,
             stopped_at: None,
             mention: None,
@@ -266,6 +271,7 @@ impl Problem {
         let Some(suggestion) = suggestion else { return self };
         (self.suggested_index, self.suggested_name) = suggestion.definition();
         self.collection = self.suggested_name.as_ref().map(|_| suggestion.collection.clone());
+        self.caveat = suggestion.caveat();
         self.can_scan &= !matches!(suggestion.types, Types::Mistaken(_));
         self.suggestion = Some(Box::new(suggestion));
         self

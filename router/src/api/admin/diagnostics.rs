@@ -93,7 +93,15 @@ pub async fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
     let (all, now) = (QueryCosts::default(), Instant::now());
     // The advice that is added last stays, and routers prefer the first node.
     replies.into_values().rev().chain([own.unreported.copy(now)]).for_each(|costs| all.merge(&costs, now));
-    Ok(json_value(StatusCode::OK, &QueryShapes { items: all.into_list(), unreachable }))
+    let (map, mut items) = (call.app.forwarder.watch().map(), all.into_list());
+    for item in &mut items {
+        let indexes = map.collection(&item.collection).into_iter().flat_map(|info| map.indexes_of(info.id));
+        // Somebody has followed the advice since the last request.
+        if indexes.map(|index| Some(&index.name)).any(|name| name == item.suggested_name.as_ref()) {
+            (item.advice, item.suggested_index, item.suggested_name, item.caveat) = Default::default();
+        }
+    }
+    Ok(json_value(StatusCode::OK, &QueryShapes { items, unreachable }))
 }
 
 /// Collects what this router and the nodes report about themselves.

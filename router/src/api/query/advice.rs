@@ -99,6 +99,7 @@ pub async fn record(call: &Call<'_>, mut shape: QueryShape, selection: &Selectio
         let corrected = corrected.and_then(Result::ok).unwrap_or_else(|| guess.clone());
         *advice = advice.replace(&key.0, &corrected.to_string());
         (shape.suggested_index, shape.suggested_name) = corrected.definition();
+        shape.caveat = corrected.caveat();
     }
     call.app.log.note_shape(call.head, shape, took);
 }

@@ -32,7 +32,10 @@ fn entry(query: &QueryShape) -> String {
     let QueryShape { collection, shape, requests, rows_read, total_ms, .. } = query;
     let index = query.index.as_ref().map(|name| format!(", index: {name}")).unwrap_or_default();
     let advice = match query.suggested_index.as_ref().zip(query.suggested_name.as_ref()) {
-        Some((index, name)) => Some(format!("needs an index: {}", index_command(collection, name, index))),
+        Some((index, name)) => {
+            let caveat = query.caveat.as_ref().map(|caveat| format!(" ({caveat})")).unwrap_or_default();
+            Some(format!("needs an index{caveat}: {}", index_command(collection, name, index)))
+        }
         None => query.advice.clone(),
     };
     let lines = [

@@ -73,7 +73,7 @@ pub fn failure(
     option: &str,
 ) -> anyhow::Error {
     anyhow!(
-        "{}\nhint: the {noun} exists, and is complete once you have repaired them; to give up or to change it, run \
+        "{}\nhint: the {noun} exists, and is complete once the documents fit it; to change it or to give up, run \
          `borough {noun} delete {collection} {name}`, and to go on without waiting, pass {option}",
         describe(&format!("{noun} {collection}/{name}"), violations)
     )

@@ -29,7 +29,7 @@ async fn flats(http: &Http, collection: &str) -> Result<()> {
     http.create_collection(collection, &json!({})).await?;
     let flat = |n: u64| {
         let sold = (n == 777).then_some(true);
-        json!({"id": n, "city": "Rome", "price": n, "sold": sold, "tags": ["a"], "place": {"floor": n}})
+        json!({"id": n, "city": "Rome", "price": n, "area": n, "a,b": n, "sold": sold, "tags": ["a"], "place": {"floor": n}})
     };
     load(http, collection, (0..1000).map(flat)).await
 }
@@ -42,13 +42,14 @@ async fn refusal(http: &Http, collection: &str, query: &Value) -> Result<Problem
 async fn follow(http: &Http, text: &str) -> Result<()> {
     let start = text.find("index create ").with_context(|| text.to_owned())?;
     let command = text.get(start..).and_then(|rest| rest.split(['`', '\n']).next()).unwrap_or_default();
-    borough(http, command, "", 0).await.map(drop)
+    borough(http, &command.replace('\'', ""), "", 0).await.map(drop)
 }
 
 async fn stored_types(http: &Http) -> Result<()> {
     flats(http, "flats").await?;
     for query in [
         json!({"filter": r#"city = "Rome""#, "orderBy": "price desc"}),
+        json!({"filter": "area > 3", "orderBy": "price"}),
         json!({"orderBy": "id"}),
         json!({"orderBy": "sold"}),
         json!({"filter": r#"city = "Rome" OR place.floor > 3"#}),
@@ -63,18 +64,29 @@ async fn stored_types(http: &Http) -> Result<()> {
         let page = http.post("/v1/flats:query", &query).expect(200).await?.json()?;
         ensure!(!members(&page, "id").is_empty(), "{query}: {page}");
     }
-    let command = "query flats --order-by price --limit 1";
-    follow(http, &borough(http, command, "", 1).await?.says("price:number")?.err).await?;
-    ensure!(borough(http, command, "", 0).await?.out.contains(r#""price":0"#));
+    for (order, field) in [("price", "price:number"), (r#".["a,b"]"#, r#".["a,b"]:number"#)] {
+        let command = format!("query flats --order-by {order} --limit 1");
+        follow(http, &borough(http, &command, "", 1).await?.says(field)?.err).await?;
+        ensure!(borough(http, &command, "", 0).await?.out.contains(r#""price":0"#));
+    }
+    let unequal = refusal(http, "flats", &json!({"filter": "rooms != 3", "orderBy": "price"})).await?;
+    ensure!(unequal.detail.contains("can use index byPrice if you add"), "{}", unequal.detail);
+    let folded = refusal(http, "flats", &json!({"filter": r#"street ILIKE "via%""#})).await?;
+    ensure!(
+        folded.caveat.as_ref().is_some_and(|text| text.contains("all queries ignore case")),
+        "{folded:?}"
+    );
     Ok(())
 }
 
 async fn impossible(http: &Http) -> Result<()> {
     flats(http, "rooms").await?;
+    http.put("/v1/rooms/long", &json!({"p": "p".repeat(600), "q": "q".repeat(600)})).expect(201).await?;
     for (query, reason) in [
         (json!({"filter": r#"price = "7""#}), r#""price" is a number in the documents"#),
         (json!({"filter": r#"tags = "a""#}), "write tags:VALUE"),
         (json!({"orderBy": "place"}), "such as objects"),
+        (json!({"orderBy": "p, q"}), "together exceed"),
     ] {
         let problem = refusal(http, "rooms", &query).await?;
         ensure!(problem.detail.contains(reason) && !problem.detail.contains("PUT"), "{}", problem.detail);
@@ -187,5 +199,6 @@ async fn statistics(cluster: &Cluster) -> Result<()> {
     let query = json!({"filter": r#"shop = "a""#, "orderBy": "total", "explain": true});
     let page = http.post("/v1/sales:query", &query).expect(200).await?.json()?;
     check_eq!(page["plan"]["index"], json!("byShopTotal"));
+    ensure!(!borough(http, "cluster queries", "", 0).await?.out.contains("create sales"));
     Ok(())
 }

@@ -118,10 +118,13 @@ pub async fn retyping(http: &Http) -> Result<()> {
 }
 
 async fn blocked_by(http: &Http, documents: usize) -> Result<()> {
-    let finding = format!("index visits/byTime is blocked, so it serves no queries: {documents} documents");
-    until(HEAL_LIMIT, &finding, || async {
-        let findings = http.get("/admin/v1/findings").expect(200).await?.json()?.to_string();
-        ensure!(findings.contains(&finding), "{findings}");
+    let finding = r#"index visits/byTime is blocked, so it serves no queries: \"at\" is a number"#;
+    let count = format!("or else {documents} documents need repair");
+    until(HEAL_LIMIT, &count, || async {
+        for (page, text) in [("findings", finding), ("operations", &count)] {
+            let shown = http.get(&format!("/admin/v1/{page}")).expect(200).await?.json()?.to_string();
+            ensure!(shown.contains(text), "{shown}");
+        }
         Ok(())
     })
     .await

@@ -91,7 +91,10 @@ pub(super) fn no_index(scope: &Scope<'_>, terms: &Terms<'_>) -> Problem {
     if let Some(fit) = scope.word_fits(terms).iter().find(|fit| fit.index.state() != IndexState::Ready) {
         return building(fit.index);
     }
-    if let Some(index) = (0..terms.nodes.len()).find_map(|place| awaited_by_branches(scope, terms, place)) {
+    let for_branches = (0..terms.nodes.len()).find_map(|place| awaited_by_branches(scope, terms, place));
+    if let Some(index) =
+        for_branches.or_else(|| awaited(scope, &Terms::new(scope.search.filter.as_ref(), &[])))
+    {
         return building(index);
     }
     let (is_in_url, (missing, suggestion)) = (scope.search.is_in_url, missing(scope, terms).unzip());
@@ -194,7 +197,7 @@ fn remedy(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
     Some((format!("can use index {} {needed}", index.name), None))
 }
 
-/// The index for the whole query, or else for a branch of an `OR`, or else for the order.
+/// The index for the whole query, or else for a branch of an `OR`, for the filter alone, or for the order.
 fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
     let for_query = creation(scope, terms).map(|index| (index.to_string(), Some(index)));
     let for_branch = |place: usize| {
@@ -204,16 +207,24 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
         let needed: Vec<_> = unserved.map(|branch| creation(scope, &branch)).collect::<Option<_>>()?;
         needed.into_iter().next().map(|first| (format!("has a branch of OR that {first}"), Some(first)))
     };
+    // The nodes can sort what it finds.
+    let for_filter = || {
+        let unordered = Terms::new(scope.search.filter.as_ref(), &[]);
+        let is_unserved = scope.narrowest(&unordered).is_none() && awaited(scope, &unordered).is_none();
+        creation(scope, &unordered).filter(|_| is_unserved).map(|index| (index.to_string(), Some(index)))
+    };
     let for_order = || {
         let (path, index) = (json!(terms.order.first()?.path), ideal(scope, terms));
         Fit::new(&index, terms)?;
+        let condition =
+            format!("add the condition {path} != null, which leaves out the documents without that field");
+        if let Some(fit) = scope.fits(terms).first() {
+            return Some((format!("can use index {} if you {condition}", fit.index.name), None));
+        }
         let index = Suggestion { serves_query: false, ..suggest(scope, terms, index) };
-        let text = format!(
-            "{index}, and add the condition {path} != null, which leaves out the documents without that field"
-        );
-        Some((text, Some(index)))
+        Some((format!("{index}, and {condition}"), Some(index)))
     };
-    for_query.or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_order)
+    for_query.or_else(|| (0..terms.nodes.len()).find_map(for_branch)).or_else(for_filter).or_else(for_order)
 }
 
 /// Names a partial index that would narrow the query, but may lack some of its matches.
