@@ -209,6 +209,9 @@ fn missing(scope: &Scope<'_>, terms: &Terms<'_>) -> Option<Advice> {
     };
     // The nodes can sort what it finds.
     let for_filter = || {
+        if terms.order.iter().any(|key| terms.has_element_of(&key.path)) {
+            return None;
+        }
         let unordered = Terms::new(scope.search.filter.as_ref(), &[]);
         let is_unserved = scope.narrowest(&unordered).is_none() && awaited(scope, &unordered).is_none();
         creation(scope, &unordered).filter(|_| is_unserved).map(|index| (index.to_string(), Some(index)))
