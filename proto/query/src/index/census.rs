@@ -70,7 +70,7 @@ impl Counts {
     fn commonest(&self) -> Option<(&IndexField, bool)> {
         // Of equals, this takes the first.
         let (index, count) = self.types.iter().rev().max_by_key(|(_, count)| count)?;
-        Some((index.fields.first()?, *count == self.total())).filter(|_| *count >= self.unindexable)
+        (*count >= self.unindexable).then_some((index.fields.first()?, *count == self.total()))
     }
 }
 
