@@ -52,11 +52,11 @@ async function nameOf(index: Index): Promise<string> {
   return `${OWN_INDEX}${fields.slice(0, 48)}-${new DataView(digest).getUint32(0).toString(16)}`;
 }
 
-/** The documents that block a build, or "". The API has only a sentence for them, whose first words never change. */
+/** The documents that block a build, or "". The API has only a sentence for them, in which these words never change. */
 async function blockersOf(call: Call, operation: string): Promise<string> {
   const decode = (reply: { body: unknown }) => (reply.body as { waits?: string }).waits ?? "";
   const waits = await send(call, { method: "GET", path: `/admin/v1/operations/${operation}`, decode });
-  return /^\d+ documents? needs? repair/.test(waits) ? waits : "";
+  return /\d+ documents? needs? repair/.test(waits) ? waits : "";
 }
 
 /** Creates the collection if it is missing, makes these its own indexes, and waits until they are ready. */
