@@ -10,7 +10,8 @@ use tokio::time::{Instant, timeout};
 
 /// How long other routers may be unaware of a query.
 pub const REPORT_EVERY: Duration = Duration::from_secs(1);
-const NODE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A node that answers later may count a report that the next node counts too.
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 const NODES_TRIED_MAX: usize = 5;
 
 #[derive(Default)]
