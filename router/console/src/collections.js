@@ -1,11 +1,10 @@
 // Lists, measures, creates and deletes collections, and manages their quotas, indexes and references.
-import { admin, get, hasStatus, may, query } from "./api.js";
+import { admin, get, may, query, session } from "./api.js";
 import { target } from "./store.js";
 import {
-  amount, ask, badge, button, byId, bytes, card, caution, checkbox, code, dialog, div, field, form, go, h, labelled, message, muted, replace,
-  sentence, split, submit, table, toast, warning,
+  amount, ask, badge, button, bytes, capitalized, card, checkbox, code, dialog, div, field, form, h, labelled, message, muted, replace, split,
+  submit, table, toast, warning,
 } from "./ui.js";
-import { checkUnchanged } from "./writes.js";
 
 /** @param {string} name */
 const path = (name) => `collections/${encodeURIComponent(name)}`;
@@ -13,11 +12,11 @@ const path = (name) => `collections/${encodeURIComponent(name)}`;
 /** @param {string} collection @param {Search} [search] */
 export const link = (collection, search) => `#documents?${query({ collection, ...search })}`;
 
-/** Those that the token may know of, with their references. @returns {Promise<Collection[]>} */
-export const visibleCollections = async () => (await admin("GET", "whoami?collections=true")).collections;
-
-/** Their options need `schema`. @returns {Promise<Collection[]>} */
-export const listCollections = async () => (may("schema") ? (await admin("GET", "collections")).items : visibleCollections());
+/** Listing needs `schema`; other callers see those that their token names. @returns {Promise<Collection[]>} */
+export async function listCollections() {
+  if (may("schema")) return (await admin("GET", "collections")).items;
+  return [...new Set(session.identity?.grants.flatMap((grant) => grant.collections ?? []))].map((name) => ({ name }));
+}
 
 /** @param {Collection[]} all @param {string | undefined} current */
 export function collectionPicker(all, current) {
@@ -27,7 +26,7 @@ export function collectionPicker(all, current) {
   show();
   const search = h("input", { name: "name", "aria-label": "Collection name", placeholder: "Name", required: true });
   search.oninput = () => show(search.value);
-  return card("Collections", null, div("pad", form(({ name }) => go(link(name)), search)), list);
+  return card("Collections", null, div("pad", form(({ name }) => location.assign(link(name)), search)), list);
 }
 
 export function createCollection() {
@@ -39,7 +38,7 @@ export function createCollection() {
   ], submit("Create"), async ({ name, ttl, sorted, strict }) => {
     const options = { sortKey: Boolean(sorted), defaultTtl: ttl ? `${ttl}s` : null, requirePreconditions: Boolean(strict) };
     await admin("PUT", path(name), options, { "if-none-match": "*" });
-    go(link(name));
+    location.assign(link(name));
   });
 }
 
@@ -51,59 +50,44 @@ export function sizeBadges(name, id) {
   }).catch(() => null)));
 }
 
-/**
- * The members that the user has edited. Only these are sent, so that somebody else's change of another one lasts.
- * @param {string} noun @param {Options} before @param {Options} after @param {Options} current
- */
-function edits(noun, before, after, current) {
-  const names = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
-  for (const name of names) checkUnchanged(`the ${noun} ${name}`, current[name], before[name], after[name]);
-  return Object.fromEntries(names.map((name) => [name, after[name] ?? null]));
+/** @param {Collection} collection @param {Record<string, unknown>} options */
+async function setOptions(collection, options) {
+  await admin("PUT", path(collection.name), options, { "if-match": "*" });
+  Object.assign(collection, options);
 }
 
-/** @param {string} name */
-export async function editRules(name) {
-  const read = async () => (await admin("GET", path(name))).rules;
-  const [before, placeholder] = [await read(), '{"solvent": "balance >= 0"}'];
-  ask(`Rules of ${name}`,
+/** @param {Collection} collection */
+export function editRules(collection) {
+  const placeholder = '{"solvent": "balance >= 0"}';
+  ask(`Rules of ${collection.name}`,
     labelled("Conditions that every write must meet, by name",
-      h("textarea", { name: "rules", rows: 8, placeholder }, before && JSON.stringify(before, null, 2))),
+      h("textarea", { name: "rules", rows: 8, placeholder }, collection.rules && JSON.stringify(collection.rules, null, 2))),
     submit("Save"), async ({ rules }) => {
-      const ruleChanges = edits("rule", before ?? {}, JSON.parse(rules.trim() || "null") ?? {}, (await read()) ?? {});
-      await admin("PATCH", path(name), { ruleChanges });
+      // Only the edited rules are sent, so that somebody else's change of another one lasts.
+      const [before, after] = [collection.rules ?? {}, JSON.parse(rules.trim() || "null") ?? {}];
+      const edited = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
+      const ruleChanges = Object.fromEntries(edited.map((name) => [name, after[name] ?? null]));
+      collection.rules = (await admin("PATCH", path(collection.name), { ruleChanges })).rules;
     });
 }
 
-/** @param {string} name @param {Action} changed */
-export async function editQuotas(name, changed) {
-  const { maxBytes, maxPartitionBytes } = await admin("GET", path(name));
-  ask(`Quotas of ${name}`, [
-    amount("Whole collection (bytes)", "total", "No limit", maxBytes),
-    amount("Documents of each id (bytes)", "each", "No limit", maxPartitionBytes),
-  ], submit("Save"), async ({ total, each }) => {
-    const after = { maxBytes: Number(total) || undefined, maxPartitionBytes: Number(each) || undefined };
-    await admin("PATCH", path(name), edits("quota", { maxBytes, maxPartitionBytes }, after, await admin("GET", path(name))));
-    changed();
-  });
-}
-
-/** Deletes what is at `path`, unless it is no longer what the user saw. @param {string} path @param {{ name: string }} shown */
-async function deleteShown(path, shown) {
-  // A repeated request waits for the deletion that the first one began.
-  const current = await admin("GET", path).catch((error) => (hasStatus(error, 404) ? shown : Promise.reject(error)));
-  checkUnchanged(shown.name, current, shown);
-  await admin("DELETE", path);
+/** @param {Collection} collection @param {Action} changed */
+export function editQuotas(collection, changed) {
+  ask(`Quotas of ${collection.name}`, [
+    amount("Whole collection (bytes)", "total", "No limit", collection.maxBytes),
+    amount("Documents of each id (bytes)", "each", "No limit", collection.maxPartitionBytes),
+  ], submit("Save"), ({ total, each }) =>
+    setOptions(collection, { maxBytes: Number(total) || null, maxPartitionBytes: Number(each) || null }).then(changed));
 }
 
 /** @param {string} name */
-export async function deleteCollection(name) {
-  const shown = await admin("GET", path(name));
+export function deleteCollection(name) {
   const content = [h("p", {}, "All its documents are deleted permanently."), field(`Type ${name} to confirm`, "typed")];
   ask(`Delete ${name}?`, content, submit("Delete collection", "danger"), async ({ typed }) => {
     if (typed !== name) throw new Error("The name does not match.");
-    await deleteShown(path(name), shown);
+    await admin("DELETE", path(name));
     toast(`Deleted ${name}`);
-    go("#documents");
+    location.assign("#documents");
   });
 }
 
@@ -129,33 +113,27 @@ const SCOPES = [
   ["global", "Global: faster queries by the first field, slower writes"],
 ];
 
-/** @param {string} label @param {string} name @param {string[][]} options Each has a value and a text. @param {string} [chosen] */
-const choice = (label, name, options, chosen) =>
-  labelled(label, h("select", { name }, options.map(([value, text]) => h("option", { value, selected: value === chosen }, text))));
+/** @param {string} label @param {string} name @param {string[][]} options Each has a value and a text. */
+const choice = (label, name, options) => labelled(label, h("select", { name }, options.map(([value, text]) => h("option", { value }, text))));
+
+/** For example `byCityAge`. @param {IndexField[]} fields */
+const nameFor = (fields) =>
+  `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
 
 /** What a build or a check waits for, such as the documents at fault. @param {string} [id] */
 const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
 
-/** Gives up when the user leaves the page. @param {string} index Its path. @param {Action} action */
-async function whenReady(index, action) {
-  for (const page = byId("main").firstChild; page?.isConnected; await new Promise((resolve) => setTimeout(resolve, 1000))) {
-    const { state } = await admin("GET", index).catch((error) => ({ state: hasStatus(error, 401, 403, 404) && "gone" }));
-    if (state === "ready" && page.isConnected) action();
-    if (state === "ready" || state === "gone") return;
-  }
-}
-
-/** @param {string} collection @param {Action} [created] Called again when the index is ready. @param {Suggestion} suggestion Fills in the form. */
-export async function showIndexes(collection, created, { suggestedIndex: suggested, suggestedName, caveat } = {}) {
+/** @param {string} collection @param {IndexField[]} [suggested] Fills in the form. */
+export async function showIndexes(collection, suggested) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
-  /** @param {Index} index @param {number} at @param {Index[]} all */
-  const row = async ({ name, fields, unique, scope, where, state, operation }, at, all) => [
+  /** @param {Index} index */
+  const row = async ({ name, fields, unique, scope, where, state, operation }) => [
     name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)",
       scope !== "collection" && ` (${scope})`),
     [badge(state), state !== "ready" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
-      () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
+      () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
   async function load() {
     const rows = await Promise.all((await admin("GET", base)).items.map(row));
@@ -165,24 +143,21 @@ export async function showIndexes(collection, created, { suggestedIndex: suggest
   ask(`Indexes of ${collection}`, [
     list,
     div("fields",
-      field("Name", "name", { required: true, placeholder: "byPrice", value: suggestedName }),
+      field("Name", "name", { required: true, placeholder: "byPrice", value: suggested && nameFor(suggested) }),
       field("Fields", "fields", {
-        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.fields.map(spelled).join(", "),
+        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.map(spelled).join(", "),
       })),
-    caveat && caution(sentence(caveat)),
     muted(suggested
-      ? "A field without a type is a string. The index will refuse documents with other types."
+      ? "A field without a type is a string. Check the types against your documents."
       : "For word search, list up to four fields like this: subject:words, body:words"),
-    field("Only documents where", "where", { placeholder: "deletedAt = null", value: suggested?.where }),
+    field("Only documents where", "where", { placeholder: "deletedAt = null" }),
     checkbox("Unique", "unique"),
-    choice("Scope", "scope", SCOPES, suggested?.scope),
+    choice("Scope", "scope", SCOPES),
   ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
     const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. ${unique ? "It may accept duplicates until it is ready." : "Operations shows the progress."}`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
-    created?.();
-    if (created && index.state !== "ready") whenReady(`${base}/${name}`, created);
   });
 }
 
@@ -197,18 +172,15 @@ const ON_DELETE = [
 export async function showReferences(collection) {
   const base = `${path(collection)}/references`;
   const list = div("card");
-  /** @param {Reference} reference @param {number} at @param {Reference[]} all */
-  const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }, at, all) => [
+  /** @param {Reference} reference */
+  const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }) => [
     name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),
     [badge(state), enforceAtOnce && " enforced for new writes", state === "checking" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete reference ${name}?`, "It is no longer enforced, and reads that expand it will fail.",
-      submit("Delete", "danger"), () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
+      submit("Delete", "danger"), () => admin("DELETE", `${base}/${name}`).then(load))),
   ];
-  /** @type {Reference[]} */
-  let shown = [];
   async function load() {
-    shown = (await admin("GET", base)).items;
-    const rows = await Promise.all(shown.map(row));
+    const rows = await Promise.all((await admin("GET", base)).items.map(row));
     replace(list, table("References", ["Name", "Field and target", "State", "Actions"], rows, "No references."));
   }
   await load();
@@ -220,10 +192,6 @@ export async function showReferences(collection) {
       field("Target collection", "to", { required: true, placeholder: "users" })),
     choice("When a target is deleted", "onDelete", ON_DELETE),
   ], submit("Create reference"), async ({ name, onDelete, ...definition }) => {
-    // A PUT changes the action of an existing reference.
-    const action = (/** @type {Reference[]} */ all) => all.filter((one) => one.name === name).map((one) => one.onDelete ?? "")[0];
-    const current = action((await admin("GET", base)).items);
-    if (current !== undefined) checkUnchanged(name, current, action(shown), onDelete);
     const { state, warnings } = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { ...definition, onDelete: onDelete || undefined });
     toast(state === "checking" ? `Checking ${name}. References lists any orphans.` : `${name} is ${state}.`);
     if (warnings) dialog(`Warnings about ${name}`, warnings.map(warning));

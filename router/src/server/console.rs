@@ -25,10 +25,9 @@ macro_rules! assets {
 const ASSETS: &[(&str, &str, &str)] = assets! {
     "image/svg+xml": "icon.svg";
     "text/css; charset=utf-8": "console.css";
-    "text/javascript; charset=utf-8": "account.js" "advice.js" "api.js" "cascades.js" "collections.js" "curl.js"
-        "documents.js" "dom.js" "editor.js" "format.js" "header.js" "health.js" "json.js" "live.js" "main.js" "metrics.js"
-        "operations.js" "overview.js" "problems.js" "requests.js" "results.js" "shards.js" "store.js" "subscriptions.js"
-        "tokens.js" "ui.js" "writes.js";
+    "text/javascript; charset=utf-8": "api.js" "cascades.js" "collections.js" "curl.js" "documents.js" "dom.js" "editor.js"
+        "format.js" "header.js" "health.js" "json.js" "live.js" "main.js" "metrics.js" "operations.js" "overview.js"
+        "problems.js" "requests.js" "results.js" "shards.js" "store.js" "subscriptions.js" "tokens.js" "ui.js";
 };
 
 /// [`PAGE`] and [`ASSETS`] as they are served. All responses share these bytes.

@@ -4,7 +4,7 @@ use super::World;
 use crate::config::Config;
 
 #[tokio::test]
-async fn every_file_is_served_and_together_they_stay_under_120_kb() {
+async fn every_file_is_served_and_together_they_stay_under_100_kb() {
     let world = World::new().await;
     let mut bytes = 0;
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console/src")).unwrap() {
@@ -26,7 +26,7 @@ async fn every_file_is_served_and_together_they_stay_under_120_kb() {
         assert!(reply.header("content-security-policy").starts_with("default-src 'none'"), "{path}");
         bytes += reply.body.len();
     }
-    assert!((1..120_000).contains(&bytes), "{bytes} bytes");
+    assert!((1..100_000).contains(&bytes), "{bytes} bytes");
     assert_eq!(world.get("/console/../Cargo.toml").await.status, 404);
     assert_eq!(world.put("/console", "{}").await.status, 405);
 }
