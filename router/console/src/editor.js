@@ -56,11 +56,12 @@ const describe = ({ etag, expires }) =>
 
 /** @param {Key} key @param {Action} changed */
 export async function editDocument(key, changed) {
-  /** @type {Stored | undefined} */
-  let base = await load(key);
+  const opened = await load(key);
+  /** The last version that the user has seen. */
+  let seen = opened;
   const title = [key.collection, key.id, key.sort].filter(Boolean).join(" / ");
-  const area = textArea(base.text, "Document");
-  const [status, panes, confirm] = [div("", describe(base)), div("columns", area), submit("Save")];
+  const area = textArea(opened.text, "Document");
+  const [status, panes] = [div("stack tight", describe(opened)), div("columns", area)];
 
   /** @param {string} result */
   function finish(result) {
@@ -69,29 +70,34 @@ export async function editDocument(key, changed) {
     changed();
   }
 
+  /** @param {Stored} [base] @returns {Promise<void>} */
+  function saveOver(base) {
+    const ttl = ttlOf({ ttl: editor.ttl.value, never: editor.never.checked });
+    return save(key, compact(checkObject(area.value)), ttl, base).then(
+      () => finish("Document saved"),
+      (error) => (hasStatus(error, 412) ? showConflict() : Promise.reject(error)));
+  }
+
   async function showConflict() {
-    base = await load(key).catch((error) => (hasStatus(error, 404) ? undefined : Promise.reject(error)));
+    const base = await load(key).catch((error) => (hasStatus(error, 404) ? undefined : Promise.reject(error)));
     const notice = `Not saved: the document was ${base ? "changed" : "deleted"} after you opened it.`;
-    replace(status, warning(notice));
+    seen = base ?? seen;
+    // Save never overwrites, so neither does a second press of it.
+    replace(status, warning(notice), div("row", button(base ? "Overwrite" : "Create again", () => saveOver(base))));
     replace(panes, labelled("Your document", area), base && labelled("Stored version", textArea(base.text, "Stored version", true)));
-    replace(confirm, base ? "Overwrite" : "Create again");
     area.focus();
   }
 
   async function confirmDelete() {
     ask("Delete this document?", [code(title), await consequences(key.collection)], submit("Delete", "danger"), async () => {
-      if (base) await remove(key, base);
+      await remove(key, seen);
       finish("Document deleted");
     });
   }
 
-  const element = open(title, area, form(
-    (values) => save(key, compact(checkObject(area.value)), ttlOf(values), base).then(
-      () => finish("Document saved"),
-      (error) => (hasStatus(error, 412) ? showConflict() : Promise.reject(error))),
-    status,
-    panes,
-    may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), confirm)));
+  const editor = form(() => may("write") && saveOver(opened), status, panes,
+    may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), submit("Save")));
+  const element = open(title, area, editor);
 }
 
 /** @param {string} collection @param {string} id @param {Action} changed */

@@ -67,7 +67,7 @@ export function health(root, _params, signal) {
       heading("Health", ["The cluster checks of ", code("borough doctor"), ", backups and recent events"]),
       card("Findings", null, loaded(report, ({ findings }) => findingList(findings))),
       standbyCard(live.cluster) ?? backups(live.cluster),
-      card("Queries that scan or sort", muted("this router"),
+      card("Queries that scan or sort", muted("all routers, with slow queries and aggregates"),
         loaded(shapes, ({ items }) => table("Queries", ["Query", "Requests", "Time", "Index"], items.map(shapeRow)))),
       card("Events", muted(silent.length ? `No response from node ${silent.join(", ")}` : "newest first"),
         loaded(events, ({ items }) => [

@@ -34,6 +34,11 @@ for (const name of ["mouse", "keyboard"]) {
     await cluster.call("PATCH", path, { name: "Alan" });
     await user.submit({ Document: edited }, "Save");
     assert.match(await user.field("Stored version").inputValue(), /Alan/);
+    await user.top.locator("form[aria-busy]").waitFor({ state: "detached" });
+    const again = user.page.waitForResponse(/:batchGet/);
+    await user.page.keyboard.press("Control+Enter");
+    await again;
+    await user.top.locator("form[aria-busy]").waitFor({ state: "detached" });
     assert.match(await cluster.call("GET", path), /Alan/);
     await user.screenshot("conflict");
     await user.press("Overwrite");
