@@ -1,8 +1,9 @@
 //! Loopback ports that stay reserved while their server is down.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
 
 use anyhow::{Context, Result};
+use tokio::net::TcpSocket;
 
 /// Below the ephemeral range, so an outgoing connection never takes the port of a stopped server.
 const RANGE: std::ops::Range<u16> = 20_000..32_000;
@@ -34,7 +35,11 @@ impl Port {
     pub fn reserve(number: u16) -> std::io::Result<Self> {
         // Lock first: the port's owner may not be listening yet.
         let lock = UdpSocket::bind((Ipv4Addr::LOCALHOST, number))?;
-        TcpListener::bind((Ipv4Addr::LOCALHOST, number))?;
+        // A child that another thread is starting holds a copy of the probe for a moment. Had the probe listened, that
+        // copy would keep the port from its owner.
+        let probe = TcpSocket::new_v4()?;
+        probe.set_reuseaddr(true)?;
+        probe.bind((Ipv4Addr::LOCALHOST, number).into())?;
         Ok(Self { number, _lock: Some(lock) })
     }
 
@@ -55,6 +60,9 @@ impl Port {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+    use std::process::Command;
+
     use super::*;
 
     #[test]
@@ -65,5 +73,16 @@ mod tests {
         let _listener = TcpListener::bind(port.addr()).unwrap();
         drop(port);
         assert!(Port::reserve(number).is_err());
+    }
+
+    #[test]
+    fn a_picked_port_can_be_bound_while_another_thread_starts_processes() {
+        std::thread::scope(|scope| {
+            let starts = scope.spawn(|| (0..300).all(|_| Command::new("true").status().unwrap().success()));
+            while !starts.is_finished() {
+                TcpListener::bind(Port::pick().unwrap().addr()).map(drop).unwrap();
+            }
+            assert!(starts.join().unwrap());
+        });
     }
 }
