@@ -26,11 +26,12 @@ use borough_proto::{ClusterMap, wire};
 use borough_query::language::rules::{define_in, validate_rules_for};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::call::Call;
 use super::preconditions::check_collection;
 use super::query::advising_reader;
-use crate::http::answer::{empty, json, json_value};
+use crate::http::answer::{empty, json, json_value, put_etag};
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -63,15 +64,32 @@ pub async fn list(call: &Call<'_>) -> Result<Response, Refusal> {
 pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
     match call.head.method {
-        Method::GET | Method::HEAD => {
-            let info = call.collection(name).await?;
-            Ok(json_value(StatusCode::OK, &Collection::new(&info, &*call.map().await?)))
-        }
+        Method::GET | Method::HEAD => show(call, name).await,
         Method::PUT => put(call, body, name).await,
         Method::PATCH => patch(call, body, name).await,
         Method::DELETE => delete(call, name).await,
         _ => Err(Refusal::method("GET, HEAD, PUT, PATCH, DELETE", "collections do not support this method")),
     }
+}
+
+async fn show(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
+    let (info, map) = (call.collection(name).await?, call.map().await?);
+    let (mut conditions, version) = (Conditions::read(&call.head.headers)?, version_of(&info, &map));
+    let mut response = if conditions.not_modified(version) {
+        empty(StatusCode::NOT_MODIFIED)
+    } else {
+        json_value(StatusCode::OK, &Collection::new(&info, &map))
+    };
+    conditions.if_none_match = None;
+    check_collection(&conditions, name, Some(version))?;
+    put_etag(response.headers_mut(), version);
+    Ok(response)
+}
+
+/// Differs if the options differ, and from that of an earlier collection of this name.
+fn version_of(info: &wire::CollectionInfo, map: &ClusterMap) -> u64 {
+    let options = serde_json::to_vec(&Collection::new(info, map)).unwrap_or_default();
+    xxh3_64_with_seed(&options, info.id.into())
 }
 
 /// Such a `PUT` keeps the other options, so that setting a feed, a quota or rules never drops a default time to live.
@@ -164,7 +182,7 @@ async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response,
     // Below data format 8 the catalog cannot merge rules, so this router does, one request at a time.
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
-    check_collection(&conditions, name, true)?;
+    check_collection(&conditions, name, Some(version_of(&current, &*call.map().await?)))?;
     if !options.rule_changes.is_empty() {
         options.resolve_rules(current.rules_by_name());
     }
@@ -385,11 +403,12 @@ async fn check_preconditions<'a>(call: &Call<'a>, name: &str) -> Result<Option<M
         return Ok(None);
     }
     let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
-    let exists = call.map().await?.collection(name).is_some();
-    if !exists && call.head.method == Method::DELETE {
+    let map = call.map().await?;
+    let version = map.collection(name).map(|info| version_of(info, &map));
+    if version.is_none() && call.head.method == Method::DELETE {
         return Err(nothing_to_delete(name));
     }
-    check_collection(&conditions, name, exists)?;
+    check_collection(&conditions, name, version)?;
     Ok(Some(guard))
 }
 

@@ -1,7 +1,7 @@
-//! `If-Match` and `If-None-Match` on resources without an `ETag`: collections, lists, status pages and POST targets.
+//! `If-Match` and `If-None-Match` on collections, and on resources without an `ETag`: lists, status pages and POST targets.
 //!
-//! A precondition is evaluated or rejected, never ignored (RFC 9110 §13.2.1). No entity tag matches such a resource, and `*` tests
-//! whether it exists.
+//! A precondition is evaluated or rejected, never ignored (RFC 9110 §13.2.1). No entity tag matches a resource without
+//! one, and `*` tests whether it exists.
 //!
 //! The router checks these preconditions, so a check is not atomic across routers. Checking them in the
 //! catalog would make the replicas of old and new releases apply an entry differently (I5).
@@ -43,19 +43,19 @@ pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Evaluates the preconditions of a PUT, PATCH or DELETE of a collection.
+/// Evaluates the preconditions of a change to a collection, which has a `version` if it exists.
 ///
 /// The router evaluates them before it asks the catalog for the change, so two requests that race through
 /// different routers can both pass.
 ///
 /// # Errors
 /// 412 naming the header.
-pub fn check_collection(conditions: &Conditions, name: &str, exists: bool) -> Result<(), Refusal> {
-    let (header, state) = match (&conditions.if_match, &conditions.if_none_match) {
-        (Some(Tags::List(_)), _) => return Err(no_etag()),
-        (Some(Tags::Any), _) if !exists => ("if-match", "does not exist"),
-        (_, Some(Tags::Any)) if exists => ("if-none-match", "already exists"),
-        _ => return Ok(()),
+pub fn check_collection(conditions: &Conditions, name: &str, version: Option<u64>) -> Result<(), Refusal> {
+    let (header, state) = match version {
+        None if conditions.if_match.is_some() => ("if-match", "does not exist"),
+        Some(version) if conditions.read_fails(version) => ("if-match", "has changed since it was read"),
+        Some(version) if conditions.not_modified(version) => ("if-none-match", "already exists"),
+        None | Some(_) => return Ok(()),
     };
     Err(Refusal::new(ProblemType::PreconditionFailed, format!("collection {name:?} {state}")).field(header))
 }

@@ -11,7 +11,9 @@ use borough_proto::rest::http_api::{
     SetReplicas, TimeRepairPlan,
 };
 
-use super::parameters::{Existence, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly};
+use super::parameters::{
+    CollectionConditions, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly,
+};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 #[derive(utoipa::OpenApi)]
@@ -166,14 +168,14 @@ fn list_collections() {}
 fn get_collection() {}
 
 /// Create a collection or change its options; `sortKey` cannot be changed
-#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, Existence, Timeout),
+#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
     request_body(content = CollectionOptions, example = json!({"sortKey": true, "defaultTtl": "86400s", "requirePreconditions": false})),
     responses((status = 200, description = "Changed.", body = Collection), (status = 201, description = "Created.", body = Collection),
         (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
 fn put_collection() {}
 
 /// Change some of a collection's options, and keep the others
-#[utoipa::path(patch, path = "/admin/v1/collections/{name}", operation_id = "patchCollection", tag = "admin", params(OfName, Timeout),
+#[utoipa::path(patch, path = "/admin/v1/collections/{name}", operation_id = "patchCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
     request_body(content = CollectionPatch, example = json!({"defaultTtl": "86400s"})),
     responses((status = 200, description = "All its options.", body = Collection), (status = 404, response = Problem),
         (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
@@ -183,7 +185,7 @@ fn patch_collection() {}
 ///
 /// A 504 with the outcome `applied` means that a shard is unavailable. The deletion then finishes by itself, and until
 /// it has, creating a collection of this name gets 503.
-#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, Existence, Timeout),
+#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
     responses((status = 204, description = "Deleted."), (status = 412, response = Problem),
         (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
 fn delete_collection() {}

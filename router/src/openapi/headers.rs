@@ -7,7 +7,7 @@ use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 use utoipa::openapi::{Header, OpenApi, Ref, RefOr, Response};
 
 const ALL: &[(&str, &str)] = &[
-    ("ETag", "The document's version. It never repeats for a key."),
+    ("ETag", "The version of a document, which never repeats for its key, or of a collection's options."),
     ("Borough-Session", "Session token. Send it with later reads to see at least this state."),
     ("Borough-Expires", "When the document expires (RFC 3339)."),
     ("Borough-Refresh", "With `refreshAhead`: `1` if this reader should renew the document."),
@@ -87,6 +87,9 @@ fn describe(operation: &mut Operation) {
             continue;
         }
         add(response, &["RateLimit", "RateLimit-Policy"]);
+        if id == "getCollection" {
+            add(response, &["ETag"]);
+        }
         if admin {
             continue;
         }

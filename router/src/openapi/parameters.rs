@@ -215,11 +215,11 @@ pub struct OrderBy {
     order_by: String,
 }
 
-/// Preconditions on a collection, which has no ETag.
+/// Preconditions on a collection.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
-pub struct Existence {
-    /// `*`: only if the collection exists. Checked just before the change, not atomically with it.
+pub struct CollectionConditions {
+    /// Only if the collection still has this ETag; `*`: only if it exists. Checked just before the change, not atomically with it.
     #[param(rename = "If-Match", required = false)]
     if_match: String,
     /// `*`: only if the collection does not exist. Simultaneous requests through different routers can both pass.

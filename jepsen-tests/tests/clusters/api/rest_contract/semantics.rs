@@ -12,12 +12,28 @@ const JSON: &str = "application/json";
 
 pub async fn run(cases: &mut Cases, http: &Http) {
     cases.run("preconditions on collections are evaluated", collection_preconditions(http)).await;
+    cases.run("a collection's ETag follows its options and its life", collection_versions(http)).await;
     cases.run("preconditions on POST are rejected", post_preconditions(http)).await;
     cases.run("missing documents, weak tags and non-ASCII tags", entity_tags(http)).await;
     cases.run("writes return the document's path", locations(http)).await;
     cases.run("content headers and unknown methods", content_headers(http)).await;
     cases.run("errors name the likely mistake", hints(http)).await;
     cases.run("every request body in OpenAPI has a working example", examples(http)).await;
+}
+
+async fn collection_versions(http: &Http) -> anyhow::Result<()> {
+    let path = "/admin/v1/collections/versioned";
+    let read = async || http.get(path).expect(200).await?.etag();
+    http.put(path, &json!({})).expect(201).await?;
+    let first = read().await?;
+    http.get(path).header("if-none-match", &first).expect(304).await?;
+    let patch = || http.patch(path, &json!({"maxBytes": 5000})).header("if-match", &first);
+    patch().expect(200).await?;
+    patch().refused(P::PreconditionFailed).await?;
+    http.delete(path).header("if-match", &read().await?).expect(204).await?;
+    http.put(path, &json!({})).expect(201).await?;
+    http.delete(path).header("if-match", &first).refused(P::PreconditionFailed).await?;
+    Ok(())
 }
 
 async fn collection_preconditions(http: &Http) -> anyhow::Result<()> {
