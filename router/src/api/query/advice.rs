@@ -61,11 +61,11 @@ fn advice_deadline(call: &Call<'_>) -> Instant {
     Instant::now() + call.deadline.saturating_duration_since(Instant::now()) / 4
 }
 
-/// Only for a caller who may read all documents, because it tells of those at fault.
+/// A caller who may read only some ids learns nothing about the documents of the others.
 async fn blocked_build(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Option<String> {
     let map = call.app.forwarder.watch().map();
-    let index = map.indexes_of(info.id).find(|index| index.name == name);
-    let operation = index.filter(|_| call.caller.readable_ids(&info.name).is_none())?.operation;
+    let index = map.indexes_of(info.id).find(|index| index.name == name)?;
+    let operation = index.operation;
     let ask = async || {
         let reply = call.app.cluster.operate(Request::Get(operation), advice_deadline(call)).await.ok()?;
         let waits = serde_json::from_str::<OperationStatus>(&reply.json).ok()?.waits?;
@@ -74,7 +74,12 @@ async fn blocked_build(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Op
     // Clients retry this error, so the meta leader is asked only once a second.
     let key = (operation, seconds());
     let reason = call.app.blocked_builds.get_or_insert_async(&key, async { Ok::<_, ()>(ask().await) });
-    let reason = tokio::time::timeout_at(advice_deadline(call), reason).await.ok()?.ok()??;
+    let mut reason = tokio::time::timeout_at(advice_deadline(call), reason).await.ok()?.ok()??;
+    if let Some(ids) = call.caller.readable_ids(&info.name) {
+        let mut reader = Reader { deadline: advice_deadline(call), ..reader(call, &map) };
+        let objection = reader.census(index, Some(ids.first()?)).await.objection();
+        reason = objection.unwrap_or_else(|| "some documents do not fit its definition".to_owned());
+    }
     Some(format!("the build of index {name} cannot finish: {reason}; see /admin/v1/operations/{operation}"))
 }
 

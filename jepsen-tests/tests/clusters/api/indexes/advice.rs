@@ -152,6 +152,7 @@ async fn rights(http: &Http) -> Result<()> {
         anyhow::Ok(borough(http, &format!("token create {options}"), "", 0).await?.out.trim().to_owned())
     };
     let tenant = token("tenant --right read --partition a").await?;
+    let owner = token("owner --right read --partition b").await?;
     let writer = token("writer --right write --collection bills").await?;
     let reader = token("reader --right read").await?;
     let admin = token("admin --right admin").await?;
@@ -170,6 +171,21 @@ async fn rights(http: &Http) -> Result<()> {
         let call = http.get("/v1/bills/a?orderBy=total").header("authorization", &format!("Bearer {token}"));
         let problem = call.refused(ProblemType::NoIndex).await?;
         check_eq!(json!(problem.suggested_index)["fields"][0]["type"], json!(kind));
+    }
+
+    let send = |token: &str| format!("Bearer {token}");
+    let index = json!({"scope": "partition", "fields": [{"field": "total"}]});
+    http.put(&index_path("bills"), &index).header("authorization", &send(&admin)).expect(202).await?;
+    for (token, id, reason) in [(&tenant, "a", "some documents do not fit"), (&owner, "b", "the type number")]
+    {
+        until(HEAL_LIMIT, "the reason why the build is blocked", || async {
+            let call =
+                http.get(&format!("/v1/bills/{id}?orderBy=total")).header("authorization", &send(token));
+            let detail = &call.refused(ProblemType::IndexBuilding).await?.detail;
+            ensure!(detail.contains(reason) && !detail.contains("need repair"), "{detail}");
+            Ok(())
+        })
+        .await?;
     }
     Ok(())
 }
