@@ -140,7 +140,7 @@ fn the_pages_stay_within_their_word_limits() -> anyhow::Result<()> {
     let readme = words(|name| name == "README.md");
     assert!(readme < 1000, "README.md has {readme} words");
     let manual = words(|name| name.starts_with("docs/") && !name.starts_with("docs/reference/generated/"));
-    assert!(manual <= 65_000, "docs/ has {manual} words outside generated/");
+    assert!(manual <= 60_000, "docs/ has {manual} words outside generated/");
     let changelog = words(|name| name == "CHANGELOG.md");
     assert!(changelog <= 3000, "CHANGELOG.md has {changelog} words");
     let others = words(|name| !name.starts_with("docs/")) - changelog;
