@@ -106,7 +106,7 @@ def habits(head_bytes: int) -> list[Habit]:
         Habit("router", "unfinished heads", head, has_tls=True),
         Habit("router", "unread descriptions", get("/openapi.json"), has_tls=True),
         Habit("router", "unread pipelines", 12 * get("/openapi.json"), has_tls=True, is_narrow=False),
-        Habit("router", "unread console files", 20 * get("/console/documents.js"), has_tls=True),
+        Habit("router", "unread console files", 60 * get("/console/documents.js"), has_tls=True),
         Habit("router", "unread metrics", get("/metrics"), has_tls=True),
         Habit("node", "silence"),
         Habit("node", "unfinished handshakes", HANDSHAKE),

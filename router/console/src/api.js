@@ -9,6 +9,8 @@ export const session = {
   identity: undefined,
   /** @type {() => void} Called when the router stops accepting the token. */
   onRejected() {},
+  /** @type {() => void} */
+  onSignedIn() {},
 };
 
 /** @param {string} right */
@@ -28,31 +30,46 @@ export class ApiError extends Error {
 /** @param {unknown} error @param {number[]} statuses */
 export const hasStatus = (error, ...statuses) => error instanceof ApiError && statuses.includes(error.status);
 
+/** @param {unknown} error @param {string} type */
+export const isProblem = (error, type) => error instanceof ApiError && error.problem.type === `urn:borough:problem:${type}`;
+
+/** @param {Call} request */
+export const isRead = ({ method, path }) => /GET|HEAD/.test(method) || /^[^?]*:(batchGet|query|aggregate)(\?|$)/.test(path);
+
+/** @param {Call} request @param {Answer} answer */
+export function errorOf(request, { response: { status, headers }, text }) {
+  const isJson = headers.get("content-type") === "application/problem+json";
+  const outcome = status >= 500 && !isRead(request) ? "unknown" : undefined;
+  return new ApiError(isJson ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });
+}
+
 /** Returns any response, including errors. @param {Call} request */
 export async function send({ method, path, headers, body }) {
   const all = new Headers(headers);
-  if (session.token) all.set("authorization", `Bearer ${session.token}`);
+  if (session.token && !all.has("authorization")) all.set("authorization", `Bearer ${session.token}`);
   const signal = AbortSignal.timeout((Number(all.get("borough-timeout-ms")) || 60000) + 5000);
   try {
     const response = await fetch(BASE + path, { method, headers: all, body, signal, cache: "no-store" });
     return { response, text: await response.text() };
   } catch {
-    const outcome = method === "GET" || /:(batchGet|query$|aggregate$)/.test(path) ? undefined : "unknown";
+    const outcome = isRead({ method, path }) ? undefined : "unknown";
     throw new ApiError({ status: 0, detail: "The router did not respond", outcome });
   }
 }
 
-/** Returns the body of a successful response. @param {Call} request */
-export async function fetchText(request) {
+/** Returns a successful response. @param {Call} request */
+export async function fetchAnswer(request) {
   const headers = request.body ? { "content-type": "application/json", ...request.headers } : request.headers;
+  const { token } = session;
   const { response, text } = await send({ ...request, headers });
   const { ok, status } = response;
-  if (ok) return text;
-  if (status === 401 && session.identity) session.onRejected();
-  const isProblem = response.headers.get("content-type") === "application/problem+json";
-  const outcome = status >= 500 && request.method !== "GET" ? "unknown" : undefined;
-  throw new ApiError(isProblem ? JSON.parse(text) : { status, detail: `A proxy responded with ${status}`, outcome });
+  if (ok) return { response, text };
+  if (status === 401 && session.identity && session.token === token) session.onRejected();
+  throw errorOf(request, { response, text });
 }
+
+/** @param {Call} request */
+export const fetchText = async (request) => (await fetchAnswer(request)).text;
 
 /** @param {string} path @param {Values} [headers] */
 export const get = (path, headers) => fetchText({ method: "GET", path, headers });

@@ -1,22 +1,33 @@
 // Lists, measures, creates and deletes collections, and manages their quotas, indexes and references.
-import { admin, get, may, query, session } from "./api.js";
+import { admin, fetchAnswer, get, hasStatus, may, query } from "./api.js";
 import { target } from "./store.js";
 import {
-  amount, ask, badge, button, bytes, capitalized, card, checkbox, code, dialog, div, field, form, h, labelled, message, muted, replace, split,
-  submit, table, toast, warning,
+  amount, ask, badge, button, byId, bytes, card, caution, checkbox, code, dialog, div, field, form, go, h, labelled, message, muted, replace,
+  sentence, split, submit, table, toast, warning,
 } from "./ui.js";
+import { checkUnchanged } from "./writes.js";
 
 /** @param {string} name */
 const path = (name) => `collections/${encodeURIComponent(name)}`;
 
+/** A collection's options, and a function that changes it only while it has them. @param {string} name */
+async function readOptions(name) {
+  const { response, text } = await fetchAnswer({ method: "GET", path: `/admin/v1/${path(name)}` });
+  // A proxy that compresses responses makes the ETag weak.
+  const condition = { "if-match": response.headers.get("etag")?.replace("W/", "") ?? "" };
+  /** @param {string} method @param {object} [body] */
+  const change = (method, body) => admin(method, path(name), body, condition);
+  return { options: JSON.parse(text), change };
+}
+
 /** @param {string} collection @param {Search} [search] */
 export const link = (collection, search) => `#documents?${query({ collection, ...search })}`;
 
-/** Listing needs `schema`; other callers see those that their token names. @returns {Promise<Collection[]>} */
-export async function listCollections() {
-  if (may("schema")) return (await admin("GET", "collections")).items;
-  return [...new Set(session.identity?.grants.flatMap((grant) => grant.collections ?? []))].map((name) => ({ name }));
-}
+/** Those that the token may know of, with their references. @returns {Promise<Collection[]>} */
+export const visibleCollections = async () => (await admin("GET", "whoami?collections=true")).collections;
+
+/** Their options need `schema`. @returns {Promise<Collection[]>} */
+export const listCollections = async () => (may("schema") ? (await admin("GET", "collections")).items : visibleCollections());
 
 /** @param {Collection[]} all @param {string | undefined} current */
 export function collectionPicker(all, current) {
@@ -26,7 +37,7 @@ export function collectionPicker(all, current) {
   show();
   const search = h("input", { name: "name", "aria-label": "Collection name", placeholder: "Name", required: true });
   search.oninput = () => show(search.value);
-  return card("Collections", null, div("pad", form(({ name }) => location.assign(link(name)), search)), list);
+  return card("Collections", null, div("pad", form(({ name }) => go(link(name)), search)), list);
 }
 
 export function createCollection() {
@@ -38,7 +49,7 @@ export function createCollection() {
   ], submit("Create"), async ({ name, ttl, sorted, strict }) => {
     const options = { sortKey: Boolean(sorted), defaultTtl: ttl ? `${ttl}s` : null, requirePreconditions: Boolean(strict) };
     await admin("PUT", path(name), options, { "if-none-match": "*" });
-    location.assign(link(name));
+    go(link(name));
   });
 }
 
@@ -50,44 +61,59 @@ export function sizeBadges(name, id) {
   }).catch(() => null)));
 }
 
-/** @param {Collection} collection @param {Record<string, unknown>} options */
-async function setOptions(collection, options) {
-  await admin("PUT", path(collection.name), options, { "if-match": "*" });
-  Object.assign(collection, options);
-}
-
-/** @param {Collection} collection */
-export function editRules(collection) {
-  const placeholder = '{"solvent": "balance >= 0"}';
-  ask(`Rules of ${collection.name}`,
-    labelled("Conditions that every write must meet, by name",
-      h("textarea", { name: "rules", rows: 8, placeholder }, collection.rules && JSON.stringify(collection.rules, null, 2))),
-    submit("Save"), async ({ rules }) => {
-      // Only the edited rules are sent, so that somebody else's change of another one lasts.
-      const [before, after] = [collection.rules ?? {}, JSON.parse(rules.trim() || "null") ?? {}];
-      const edited = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
-      const ruleChanges = Object.fromEntries(edited.map((name) => [name, after[name] ?? null]));
-      collection.rules = (await admin("PATCH", path(collection.name), { ruleChanges })).rules;
-    });
-}
-
-/** @param {Collection} collection @param {Action} changed */
-export function editQuotas(collection, changed) {
-  ask(`Quotas of ${collection.name}`, [
-    amount("Whole collection (bytes)", "total", "No limit", collection.maxBytes),
-    amount("Documents of each id (bytes)", "each", "No limit", collection.maxPartitionBytes),
-  ], submit("Save"), ({ total, each }) =>
-    setOptions(collection, { maxBytes: Number(total) || null, maxPartitionBytes: Number(each) || null }).then(changed));
+/**
+ * The members that the user has edited. Only these are sent, so that somebody else's change of another one lasts.
+ * @param {string} noun @param {Options} before @param {Options} after @param {Options} current
+ */
+function edits(noun, before, after, current) {
+  const names = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
+  for (const name of names) checkUnchanged(`the ${noun} ${name}`, current[name], before[name], after[name]);
+  return Object.fromEntries(names.map((name) => [name, after[name] ?? null]));
 }
 
 /** @param {string} name */
-export function deleteCollection(name) {
+export async function editRules(name) {
+  const [before, placeholder] = [(await readOptions(name)).options.rules, '{"solvent": "balance >= 0"}'];
+  ask(`Rules of ${name}`,
+    labelled("Conditions that every write must meet, by name",
+      h("textarea", { name: "rules", rows: 8, placeholder }, before && JSON.stringify(before, null, 2))),
+    submit("Save"), async ({ rules }) => {
+      const { options, change } = await readOptions(name);
+      await change("PATCH", { ruleChanges: edits("rule", before ?? {}, JSON.parse(rules.trim() || "null") ?? {}, options.rules ?? {}) });
+    });
+}
+
+/** @param {string} name @param {Action} changed */
+export async function editQuotas(name, changed) {
+  const { maxBytes, maxPartitionBytes } = (await readOptions(name)).options;
+  ask(`Quotas of ${name}`, [
+    amount("Whole collection (bytes)", "total", "No limit", maxBytes),
+    amount("Documents of each id (bytes)", "each", "No limit", maxPartitionBytes),
+  ], submit("Save"), async ({ total, each }) => {
+    const after = { maxBytes: Number(total) || undefined, maxPartitionBytes: Number(each) || undefined };
+    const { options, change } = await readOptions(name);
+    await change("PATCH", edits("quota", { maxBytes, maxPartitionBytes }, after, options));
+    changed();
+  });
+}
+
+/** Deletes what is at `path`, unless it is no longer what the user saw. @param {string} path @param {{ name: string }} shown */
+async function deleteShown(path, shown) {
+  // A repeated request waits for the deletion that the first one began.
+  const current = await admin("GET", path).catch((error) => (hasStatus(error, 404) ? shown : Promise.reject(error)));
+  checkUnchanged(shown.name, current, shown);
+  await admin("DELETE", path);
+}
+
+/** @param {string} name */
+export async function deleteCollection(name) {
+  const { change } = await readOptions(name);
   const content = [h("p", {}, "All its documents are deleted permanently."), field(`Type ${name} to confirm`, "typed")];
   ask(`Delete ${name}?`, content, submit("Delete collection", "danger"), async ({ typed }) => {
     if (typed !== name) throw new Error("The name does not match.");
-    await admin("DELETE", path(name));
+    await change("DELETE");
     toast(`Deleted ${name}`);
-    location.assign("#documents");
+    go("#documents");
   });
 }
 
@@ -113,27 +139,33 @@ const SCOPES = [
   ["global", "Global: faster queries by the first field, slower writes"],
 ];
 
-/** @param {string} label @param {string} name @param {string[][]} options Each has a value and a text. */
-const choice = (label, name, options) => labelled(label, h("select", { name }, options.map(([value, text]) => h("option", { value }, text))));
-
-/** For example `byCityAge`. @param {IndexField[]} fields */
-const nameFor = (fields) =>
-  `by${fields.flatMap((part) => part.field.match(/[a-z0-9]+/gi) ?? []).map(capitalized).join("")}`.slice(0, 64);
+/** @param {string} label @param {string} name @param {string[][]} options Each has a value and a text. @param {string} [chosen] */
+const choice = (label, name, options, chosen) =>
+  labelled(label, h("select", { name }, options.map(([value, text]) => h("option", { value, selected: value === chosen }, text))));
 
 /** What a build or a check waits for, such as the documents at fault. @param {string} [id] */
 const waits = (id) => admin("GET", `operations/${id}`).then((operation) => operation.waits, message);
 
-/** @param {string} collection @param {IndexField[]} [suggested] Fills in the form. */
-export async function showIndexes(collection, suggested) {
+/** Gives up when the user leaves the page. @param {string} index Its path. @param {Action} action */
+async function whenReady(index, action) {
+  for (const page = byId("main").firstChild; page?.isConnected; await new Promise((resolve) => setTimeout(resolve, 1000))) {
+    const { state } = await admin("GET", index).catch((error) => ({ state: hasStatus(error, 401, 403, 404) && "gone" }));
+    if (state === "ready" && page.isConnected) action();
+    if (state === "ready" || state === "gone") return;
+  }
+}
+
+/** @param {string} collection @param {Action} [created] Called again when the index is ready. @param {Suggestion} suggestion Fills in the form. */
+export async function showIndexes(collection, created, { suggestedIndex: suggested, suggestedName, caveat } = {}) {
   const base = `${path(collection)}/indexes`;
   const list = div("card");
-  /** @param {Index} index */
-  const row = async ({ name, fields, unique, scope, where, state, operation }) => [
+  /** @param {Index} index @param {number} at @param {Index[]} all */
+  const row = async ({ name, fields, unique, scope, where, state, operation }, at, all) => [
     name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)",
       scope !== "collection" && ` (${scope})`),
     [badge(state), state !== "ready" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
-      () => admin("DELETE", `${base}/${name}`).then(load))),
+      () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
   ];
   async function load() {
     const rows = await Promise.all((await admin("GET", base)).items.map(row));
@@ -143,21 +175,24 @@ export async function showIndexes(collection, suggested) {
   ask(`Indexes of ${collection}`, [
     list,
     div("fields",
-      field("Name", "name", { required: true, placeholder: "byPrice", value: suggested && nameFor(suggested) }),
+      field("Name", "name", { required: true, placeholder: "byPrice", value: suggestedName }),
       field("Fields", "fields", {
-        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.map(spelled).join(", "),
+        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.fields.map(spelled).join(", "),
       })),
+    caveat && caution(sentence(caveat)),
     muted(suggested
-      ? "A field without a type is a string. Check the types against your documents."
+      ? "A field without a type is a string. The index will refuse documents with other types."
       : "For word search, list up to four fields like this: subject:words, body:words"),
-    field("Only documents where", "where", { placeholder: "deletedAt = null" }),
+    field("Only documents where", "where", { placeholder: "deletedAt = null", value: suggested?.where }),
     checkbox("Unique", "unique"),
-    choice("Scope", "scope", SCOPES),
+    choice("Scope", "scope", SCOPES, suggested?.scope),
   ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
     const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. ${unique ? "It may accept duplicates until it is ready." : "Operations shows the progress."}`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
+    created?.();
+    if (created && index.state !== "ready") whenReady(`${base}/${name}`, created);
   });
 }
 
@@ -172,15 +207,18 @@ const ON_DELETE = [
 export async function showReferences(collection) {
   const base = `${path(collection)}/references`;
   const list = div("card");
-  /** @param {Reference} reference */
-  const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }) => [
+  /** @param {Reference} reference @param {number} at @param {Reference[]} all */
+  const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }, at, all) => [
     name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),
     [badge(state), enforceAtOnce && " enforced for new writes", state === "checking" && div("muted wrap", await waits(operation))],
     button("Delete…", () => ask(`Delete reference ${name}?`, "It is no longer enforced, and reads that expand it will fail.",
-      submit("Delete", "danger"), () => admin("DELETE", `${base}/${name}`).then(load))),
+      submit("Delete", "danger"), () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
   ];
+  /** @type {Reference[]} */
+  let shown = [];
   async function load() {
-    const rows = await Promise.all((await admin("GET", base)).items.map(row));
+    shown = (await admin("GET", base)).items;
+    const rows = await Promise.all(shown.map(row));
     replace(list, table("References", ["Name", "Field and target", "State", "Actions"], rows, "No references."));
   }
   await load();
@@ -192,6 +230,10 @@ export async function showReferences(collection) {
       field("Target collection", "to", { required: true, placeholder: "users" })),
     choice("When a target is deleted", "onDelete", ON_DELETE),
   ], submit("Create reference"), async ({ name, onDelete, ...definition }) => {
+    // A PUT changes the action of an existing reference.
+    const action = (/** @type {Reference[]} */ all) => all.filter((one) => one.name === name).map((one) => one.onDelete ?? "")[0];
+    const current = action((await admin("GET", base)).items);
+    if (current !== undefined) checkUnchanged(name, current, action(shown), onDelete);
     const { state, warnings } = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { ...definition, onDelete: onDelete || undefined });
     toast(state === "checking" ? `Checking ${name}. References lists any orphans.` : `${name} is ${state}.`);
     if (warnings) dialog(`Warnings about ${name}`, warnings.map(warning));

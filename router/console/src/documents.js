@@ -1,12 +1,13 @@
 // The documents page. The collection and the search are in the URL, so that they can be shared.
-import { ApiError, may, session } from "./api.js";
+import { refusal } from "./advice.js";
+import { may, session } from "./api.js";
 import {
   collectionPicker, createCollection, deleteCollection, editQuotas, editRules, link, listCollections, showIndexes, showReferences,
   sizeBadges,
 } from "./collections.js";
 import { createDocument, deleteItems } from "./editor.js";
-import { groups, results, SCAN_BYTES_MAX } from "./results.js";
-import { badge, button, bytes, card, checkbox, code, div, empty, failure, field, form, h, heading, replace, submit } from "./ui.js";
+import { groups, results } from "./results.js";
+import { badge, button, card, checkbox, div, empty, failure, field, form, heading, replace, submit } from "./ui.js";
 
 /** @param {Collection} collection @param {Values} search */
 function searchFields({ sortKey }, { id, filter, orderBy, start, end, reverse, fields, scan, groupBy, select, words, within, expand }) {
@@ -40,17 +41,6 @@ function withWords(search) {
   return { ...search, filter: filter ? `(${filter}) AND ${condition}` : condition, orderBy: orderBy || "MATCH desc" };
 }
 
-/** Shows a missing index with the console's own remedies, and any other error as it is. @param {string} name @param {unknown} error @param {Action} scan */
-function refusal(name, error, scan) {
-  if (!(error instanceof ApiError && error.problem.canScan)) return failure(error);
-  const fields = error.problem.suggestedIndex?.fields;
-  return h("div", { class: "notice warn stack tight", role: "alert" },
-    h("p", {}, `No index serves this search, and the console scans by itself only up to ${bytes(SCAN_BYTES_MAX)}. `,
-      "Choose ", h("b", {}, "Scan without an index"), " to read the whole collection",
-      fields && [may("schema") ? ", or create an index on " : ", or ask for an index on ", code(fields.map((part) => part.field).join(", "))], "."),
-    div("row", button("Scan without an index", scan), may("schema") && button("Create index…", () => showIndexes(name, fields))));
-}
-
 /** The partition to which the token is confined in this collection, if any. @param {string} name */
 function ownPartition(name) {
   const grants = session.identity?.grants.filter((grant) => grant.collections?.includes(name) ?? true) ?? [];
@@ -67,19 +57,19 @@ function browser(collection, params) {
   const searchForm = form(run, searchFields(collection, first));
   let reload = () => {};
 
-  function scan() {
-    searchForm.scan.checked = true;
-    searchForm.requestSubmit();
-  }
-
   /** @param {Values} search */
   function run(search) {
-    history.replaceState(null, "", link(name, search));
+    const rerun = (/** @type {boolean} */ scan) => {
+      if (!found.element.isConnected) return reload();
+      searchForm.scan.checked = scan;
+      run({ ...search, scan: scan ? "true" : "" });
+    };
+    history.replaceState(history.state, "", link(name, search));
     if (!may("read")) return;
     if (search.words && !search.within) return replace(output, div("pad", failure("Enter the fields to search in “Words in”.")));
     const canDelete = may("write") && sortKey !== false && Boolean(search.id);
     replace(ofId, canDelete && button("Delete all items…", () => deleteItems(name, search.id, () => reload())));
-    const found = (search.groupBy || search.select ? groups : results)(collection, withWords(search), (error) => refusal(name, error, scan));
+    const found = (search.groupBy || search.select ? groups : results)(collection, withWords(search), (error) => refusal(name, error, rerun));
     replace(output, found.element);
     const measure = async () => {
       const badges = await sizeBadges(name, search.id);
@@ -99,10 +89,10 @@ function browser(collection, params) {
     sortKey && badge("", "sorted"),
     defaultTtl && badge("", `TTL ${defaultTtl}`),
     may("schema") && [
-      button("Indexes", () => showIndexes(name)),
+      button("Indexes", () => showIndexes(name, () => reload())),
       button("References", () => showReferences(name)),
-      button("Quotas", () => editQuotas(collection, () => reload())),
-      button("Rules", () => editRules(collection)),
+      button("Quotas", () => editQuotas(name, () => reload())),
+      button("Rules", () => editRules(name)),
       may("admin") && button("Delete collection…", () => deleteCollection(name)),
     ],
     ofId,

@@ -1,11 +1,12 @@
-// The document editor. Every save is conditional; on a conflict it shows both versions.
-import { hasStatus, may } from "./api.js";
+// The document editor. Every write is conditional. On a conflict it shows both versions, and overwriting needs a confirmation.
+import { hasStatus, isProblem, may } from "./api.js";
 import { consequences } from "./cascades.js";
 import { checkObject, compact, pretty } from "./json.js";
-import { countAll, load, remove, removeAll, save } from "./store.js";
+import { listDeletions, load, remove, removeAll, save } from "./store.js";
 import {
   amount, ask, button, caution, checkbox, code, dialog, div, field, form, h, labelled, muted, plural, replace, submit, time, toast, warning,
 } from "./ui.js";
+import { writer } from "./writes.js";
 
 /** @param {string} text @param {string} label */
 const textArea = (text, label, readonly = !may("write")) =>
@@ -20,24 +21,33 @@ const ttlField = (placeholder) => [amount("Expire after (seconds)", "ttl", place
 /** @param {Values} values */
 const ttlOf = ({ ttl, never }) => (never ? "none" : ttl && `${ttl}s`);
 
-/** Opens a dialog that asks before discarding edits. @param {string} title @param {HTMLTextAreaElement} area @param {Node} content */
-function open(title, area, content) {
-  const element = dialog(title, content);
-  element.className = "wide";
-  element.oncancel = (event) => {
-    if (area.value === area.defaultValue || !event.cancelable) return;
-    event.preventDefault();
-    ask("Discard your changes?", null, submit("Discard", "danger"), () => element.close());
-  };
-  return element;
+/** @param {string} title @param {Node} content */
+const open = (title, content) => Object.assign(dialog(title, content), { className: "wide" });
+
+/** Shared, so that closing the dialog does not forget an attempt. */
+const writeNew = writer("creations");
+
+/**
+ * Asks, and works out the effects again just before it deletes. If they differ, it shows them instead and calls `outdated`.
+ * @param {string} title @param {string} label @param {() => Promise<Child>} effects @param {Action} action @param {Action} [outdated]
+ */
+async function askToDelete(title, label, effects, action, outdated) {
+  const shown = div("stack", await effects());
+  ask(title, shown, submit(label, "danger"), async () => {
+    const before = shown.textContent;
+    replace(shown, await effects());
+    if (shown.textContent === before) return action();
+    outdated?.();
+    throw new Error("Not deleted: what this deletes has changed. Check it above, and confirm again.");
+  });
 }
 
 /** @param {Collection} collection @param {Action} changed */
 export function createDocument({ name, sortKey, defaultTtl }, changed) {
   const area = textArea("{}", "Document");
-  const element = open(`New document in ${name}`, area, form(
+  const element = open(`New document in ${name}`, form(
     async ({ id, sort, ...values }) => {
-      await save({ collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttlOf(values));
+      await save(writeNew, { collection: name, id, sort: sort || undefined }, compact(checkObject(area.value)), ttlOf(values));
       element.close();
       toast("Document created");
       changed();
@@ -56,57 +66,81 @@ const describe = ({ etag, expires }) =>
 
 /** @param {Key} key @param {Action} changed */
 export async function editDocument(key, changed) {
-  const opened = await load(key);
+  const [opened, write] = [await load(key), writer()];
   /** The last version that the user has seen. */
   let seen = opened;
   const title = [key.collection, key.id, key.sort].filter(Boolean).join(" / ");
   const area = textArea(opened.text, "Document");
   const [status, panes] = [div("stack tight", describe(opened)), div("columns", area)];
 
-  /** @param {string} result */
-  function finish(result) {
+  /** @param {"saved" | "deleted"} verb @param {Promise<unknown>} written */
+  async function finish(verb, written) {
+    try {
+      await written;
+    } catch (error) {
+      if (hasStatus(error, 412) || isProblem(error, "document-not-found")) return showConflict(verb);
+      throw error;
+    }
     element.close();
-    toast(result);
+    toast(`Document ${verb}`);
     changed();
   }
 
-  /** @param {Stored} [base] @returns {Promise<void>} */
+  /** @param {Stored} [base] */
   function saveOver(base) {
     const ttl = ttlOf({ ttl: editor.ttl.value, never: editor.never.checked });
-    return save(key, compact(checkObject(area.value)), ttl, base).then(
-      () => finish("Document saved"),
-      (error) => (hasStatus(error, 412) ? showConflict() : Promise.reject(error)));
+    return finish("saved", save(write, key, compact(checkObject(area.value)), ttl, base));
   }
 
-  async function showConflict() {
-    const base = await load(key).catch((error) => (hasStatus(error, 404) ? undefined : Promise.reject(error)));
-    const notice = `Not saved: the document was ${base ? "changed" : "deleted"} after you opened it.`;
-    seen = base ?? seen;
-    // Save never overwrites, so neither does a second press of it.
-    replace(status, warning(notice), div("row", button(base ? "Overwrite" : "Create again", () => saveOver(base))));
-    replace(panes, labelled("Your document", area), base && labelled("Stored version", textArea(base.text, "Stored version", true)));
+  /** @param {string} verb */
+  async function showConflict(verb) {
+    const stored = await load(key).catch((error) => (isProblem(error, "document-not-found") ? undefined : Promise.reject(error)));
+    seen = stored ?? seen;
+    const [label, effect] = stored ? ["Overwrite", "The stored version's changes are lost."] : ["Create again", "This undoes its deletion."];
+    const confirm = () => ask(`${label}?`, [code(title), h("p", {}, effect)], submit(label, "danger"), () => saveOver(stored));
+    replace(status, warning(`Not ${verb}: the document was ${stored ? "changed" : "deleted"} after you opened it.`),
+      div("row", button(`${label}…`, confirm)));
+    replace(panes, labelled("Your document", area), stored && labelled("Stored version", textArea(stored.text, "Stored version", true)));
     area.focus();
   }
 
-  async function confirmDelete() {
-    ask("Delete this document?", [code(title), await consequences(key.collection)], submit("Delete", "danger"), async () => {
-      await remove(key, seen);
-      finish("Document deleted");
-    });
+  function confirmDelete() {
+    const base = seen;
+    return askToDelete("Delete this document?", "Delete", async () => [code(title), await consequences(key)],
+      () => finish("deleted", remove(write, key, base)));
   }
 
   const editor = form(() => may("write") && saveOver(opened), status, panes,
     may("write") && div("fields", ttlField("Unchanged"), button("Delete…", confirmDelete), formatButton(area), submit("Save")));
-  const element = open(title, area, editor);
+  const element = open(title, editor);
 }
 
 /** @param {string} collection @param {string} id @param {Action} changed */
-export async function deleteItems(collection, id, changed) {
-  // An id with too many items to count must still be deletable.
-  const items = await countAll(collection, id).then((count) => plural(count, "item"), () => "all items, which could not be counted,");
-  const content = [code(`${collection} / ${id}`), caution(`This deletes ${items} and ignores any filter or range of sort keys.`)];
-  ask("Delete all items of this id?", [content, await consequences(collection, true)], submit("Delete items", "danger"), async () => {
-    const total = await removeAll(collection, id).finally(changed);
-    toast(`Deleted ${plural(total, "item")}`);
+export function deleteItems(collection, id, changed) {
+  const write = writer();
+  /** @type {object[]} */
+  let latest;
+  /** @type {object[] | undefined} Those that the user has been asked about. */
+  let shown;
+  return askToDelete("Delete all items of this id?", "Delete items", async () => {
+    const [others, { deletions, more }] = await Promise.all([consequences({ collection, id }, true), listDeletions(collection, id)]);
+    latest = deletions;
+    shown ??= latest;
+    return [
+      code(`${collection} / ${id}`),
+      caution(`This deletes ${more ? "the first " : ""}${plural(latest.length, "item")} and ignores any filter or range of sort keys.`),
+      more && h("p", {}, "To delete more at once, use ", code("borough delete-all"), "."),
+      others,
+    ];
+  }, async () => {
+    const deletions = shown ?? [];
+    await removeAll(write, deletions).finally(changed).catch((error) => {
+      if (!hasStatus(error, 412) && !isProblem(error, "document-not-found")) throw error;
+      throw new Error("The deletion has stopped, because an item has changed. Close this dialog and look again.", { cause: error });
+    });
+    toast(`Deleted ${plural(deletions.length, "item")}`);
+  }, () => {
+    shown = latest;
+    changed();
   });
 }

@@ -28,6 +28,9 @@ export const shorten = (text, length) => (text.length > length ? `${text.slice(0
 /** @param {string} text */
 export const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** Makes a sentence of the server's clause, if there is one. @param {string} [clause] */
+export const sentence = (clause) => clause && `${capitalized(clause)}.`;
+
 /** Splits a list, but not inside a quoted name. @param {string} text */
 export const split = (text = "", separator = ",") =>
   (text.match(RegExp(`("(\\\\.|[^"])*"|[^${separator}])+`, "g")) ?? []).map((part) => part.trim());

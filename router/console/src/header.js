@@ -1,8 +1,10 @@
 // The header: cluster health, the theme switch, and signing out.
+import { signOut } from "./account.js";
 import { session } from "./api.js";
 import { live, members } from "./live.js";
 import { worstOf } from "./problems.js";
-import { badge, button, byId, h, icon, muted, patch, plural, words } from "./ui.js";
+import { hasUnsent } from "./requests.js";
+import { badge, button, byId, discarding, h, icon, muted, patch, plural, words } from "./ui.js";
 
 /** A live region, so it contains only states and no changing figures. */
 export function showHealth() {
@@ -31,15 +33,10 @@ function switchTheme() {
   showAccount();
 }
 
-function signOut() {
-  sessionStorage.clear();
-  location.reload();
-}
-
 export function showAccount() {
   document.documentElement.style.colorScheme = localStorage.getItem("theme") ?? "";
   const theme = { class: "quiet", "aria-label": "Switch between light and dark" };
   patch(byId("account"),
-    session.identity && session.token && [muted(session.identity.name), button("Sign out", signOut, { class: "quiet" })],
+    session.identity && session.token && [muted(session.identity.name), button("Sign out", () => discarding(hasUnsent(), () => signOut()), { class: "quiet" })],
     button(icon("M12 3a9 9 0 1 0 0 18 9 9 0 0 0 0-18v18m0-13h8m-8 4h9m-9 4h8"), switchTheme, theme));
 }

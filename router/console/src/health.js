@@ -1,8 +1,9 @@
-// The health page: the findings of `borough doctor`, backups, queries that lack an index, and recent events.
+// The health page: the findings of `borough doctor`, backups, slow queries, and recent events.
+import { createIndexButton } from "./advice.js";
 import { admin } from "./api.js";
 import { live, loaded, polled, watch } from "./live.js";
 import { problem, standbyCard } from "./problems.js";
-import { badge, button, card, code, div, duration, empty, facts, h, heading, muted, number, patch, table, time } from "./ui.js";
+import { badge, button, card, code, div, duration, empty, facts, h, heading, muted, number, patch, sentence, table, time } from "./ui.js";
 
 const EVENTS_SHOWN = 25;
 
@@ -40,9 +41,21 @@ function eventItem({ timeMs, severity, kind, message }) {
     div("", label && [label, " "], message.replace(/^resolved: /, "")));
 }
 
-/** @param {QueryShape} shape */
-const shapeRow = ({ collection, shape, requests, totalMs, advice }) =>
-  [div("wrap", code(`${collection}: ${shape}`)), number(requests), duration(totalMs), div("wrap", advice ?? "–")];
+/** @param {QueryShape} query */
+function shapeRow(query) {
+  const { collection, shape, requests, totalMs, advice, index, suggestedIndex, caveat } = query;
+  const needs = suggestedIndex
+    ? ["needs an index on ", code(suggestedIndex.fields.map((part) => part.field).join(", "))]
+    : caveat ? `no index can help, because ${caveat}` : advice;
+  return [
+    div("wrap", code(`${collection}: ${shape}`)), number(requests), duration(totalMs), index ?? "–",
+    div("wrap", div("", needs ?? "–"), suggestedIndex && caveat && div("muted", sentence(caveat)), createIndexButton(collection, query)),
+  ];
+}
+
+/** Names the nodes that a list lacks. @param {Listing<unknown>} source @param {string} otherwise */
+const coverage = ({ value }, otherwise) =>
+  muted(value?.unreachable?.length ? `No response from node ${value.unreachable.join(", ")}` : otherwise);
 
 /** @type {Page} */
 export function health(root, _params, signal) {
@@ -62,14 +75,13 @@ export function health(root, _params, signal) {
   function render() {
     if (signal.aborted) return;
     for (const source of [report, events, shapes]) source.poll();
-    const silent = events.value?.unreachable ?? [];
     patch(root,
       heading("Health", ["The cluster checks of ", code("borough doctor"), ", backups and recent events"]),
       card("Findings", null, loaded(report, ({ findings }) => findingList(findings))),
       standbyCard(live.cluster) ?? backups(live.cluster),
-      card("Queries that scan or sort", muted("all routers, with slow queries and aggregates"),
-        loaded(shapes, ({ items }) => table("Queries", ["Query", "Requests", "Time", "Index"], items.map(shapeRow)))),
-      card("Events", muted(silent.length ? `No response from node ${silent.join(", ")}` : "newest first"),
+      card("Slow queries", coverage(shapes, "whole cluster"),
+        loaded(shapes, ({ items }) => table("Queries", ["Query", "Requests", "Time", "Index used", "Advice"], items.map(shapeRow)))),
+      card("Events", coverage(events, "newest first"),
         loaded(events, ({ items }) => [
           items.length ? h("ol", { class: "events" }, items.slice(0, shown).map(eventItem)) : empty("No events yet."),
           items.length > shown && div("pad", button(`Show all ${number(items.length)}`, showAll)),

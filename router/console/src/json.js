@@ -28,6 +28,15 @@ export function members(text) {
 /** The text of each entry in a response's `items`. @param {string} text */
 export const items = (text) => elements(members(text).get("items") ?? "[]");
 
+/** The text of each value at a path such as `.lines[].product`, with arrays flattened. @param {string} text @param {string} path */
+export function valuesAt(text, path) {
+  const flat = (/** @type {string} */ value) => (value.startsWith("[") ? elements(value) : [value]);
+  return (path.match(/"(\\.|[^"])*"|[^.[\]]+/g) ?? []).reduce((found, step) => found.flatMap((value) => {
+    const member = value.startsWith("{") && members(value).get(step.startsWith('"') ? JSON.parse(step) : step);
+    return member ? flat(member) : [];
+  }), [text]);
+}
+
 /** @param {string} text */
 export const compact = (text) => (text.match(TOKEN) ?? []).join("");
 

@@ -1,15 +1,16 @@
-// Entry point: signing in, navigation and keyboard shortcuts.
-import { admin, hasStatus, may, session } from "./api.js";
+// Entry point: navigation and keyboard shortcuts.
+import { claimUrl, rejected, reload, start } from "./account.js";
+import { may, session } from "./api.js";
 import { documents } from "./documents.js";
 import { showAccount, showHealth } from "./header.js";
 import { health } from "./health.js";
 import { poll, watch } from "./live.js";
 import { operations } from "./operations.js";
 import { overview } from "./overview.js";
-import { requests } from "./requests.js";
+import { hasUnsent, requests } from "./requests.js";
 import { subscriptions } from "./subscriptions.js";
 import { tokens } from "./tokens.js";
-import { button, byId, code, div, failure, field, form, h, icon, muted, patch, replace, submit } from "./ui.js";
+import { button, byId, discarding, div, failure, h, hasEditedDialog, icon, openDialogs, patch, replace } from "./ui.js";
 
 const PAGES = [
   { title: "Overview", key: "o", render: overview, right: "monitor", path: "M3 12h4l3-7 4 14 3-7h4" },
@@ -26,15 +27,18 @@ let signedIn = new AbortController();
 let onPage = new AbortController();
 let previousKey = "";
 
-function leavePage() {
-  onPage.abort();
-  onPage = new AbortController();
-  for (const dialog of document.querySelectorAll("dialog")) dialog.close();
+const hasDraft = () => hasEditedDialog() || hasUnsent();
+
+function closeDialogs() {
+  for (const dialog of openDialogs()) dialog.close();
 }
 
 async function navigate() {
+  claimUrl();
   if (!session.identity) return;
-  leavePage();
+  onPage.abort();
+  onPage = new AbortController();
+  closeDialogs();
   const [name, ...search] = location.hash.split("?");
   const pages = allowedPages();
   const page = pages.find(({ href }) => href === name) ?? pages[0];
@@ -54,47 +58,14 @@ async function navigate() {
   }
 }
 
-/** @param {string} token */
-async function signIn(token) {
-  if (!/^[\w.~+/=-]*$/.test(token)) throw new Error("A token contains only letters, digits and . _ ~ + / = -");
-  session.token = token;
-  const identity = await admin("GET", "whoami");
-  if (identity.tokensRequired && !token) return showLogin();
-  session.identity = identity;
-  sessionStorage.setItem("token", token);
-  signedIn = new AbortController();
-  if (may("monitor")) {
-    watch(showHealth, signedIn.signal);
-    poll(signedIn.signal);
-  }
-  showAccount();
-  await navigate();
-}
-
-/** @param {unknown} [error] */
-function showLogin(error) {
-  signedIn.abort();
-  leavePage();
-  Object.assign(session, { token: "", identity: undefined });
-  sessionStorage.removeItem("token");
-  showAccount();
-  for (const id of ["nav", "health"]) replace(byId(id));
-  replace(byId("main"), div("card login", form(({ token }) => signIn(token.trim()),
-    h("h1", {}, "Sign in"),
-    muted("Use the token printed by ", code("borough cluster init"), ", or one from your administrator. It is kept only in this tab."),
-    Boolean(error) && failure(error),
-    field("Token", "token", { id: "token", type: "password", required: true }),
-    submit("Sign in"))));
-  byId("token").focus();
-}
-
-async function start() {
-  try {
-    await signIn(session.token);
-  } catch (error) {
-    if (hasStatus(error, 401, 403)) showLogin(session.token && error);
-    else replace(byId("main"), div("card login stack", h("h1", {}, "Cannot connect"), failure(error), button("Try again", start)));
-  }
+/** Back cannot be prevented, so it is undone until the user agrees. @param {HashChangeEvent} event */
+function urlChanged({ oldURL }) {
+  if (!hasEditedDialog()) return navigate();
+  history.pushState(sessionStorage.getItem("visit"), "", oldURL);
+  discarding(true, () => {
+    closeDialogs();
+    history.back();
+  });
 }
 
 /** @param {KeyboardEvent} event */
@@ -109,9 +80,30 @@ function shortcut(event) {
   if (page || search) event.preventDefault();
 }
 
-session.onRejected = () => showLogin(session.token && "The token has expired or was revoked.");
+session.onSignedIn = () => {
+  signedIn.abort();
+  signedIn = new AbortController();
+  if (may("monitor")) {
+    watch(showHealth, signedIn.signal);
+    poll(signedIn.signal);
+  }
+  showAccount();
+  if (!hasEditedDialog()) navigate();
+};
+session.onRejected = () => {
+  signedIn.abort();
+  rejected(hasDraft());
+};
+window.onbeforeunload = (event) => {
+  if (hasDraft()) event.preventDefault();
+};
+// Back can revive a page whose user has signed out since.
+addEventListener("pageshow", ({ persisted }) => {
+  if (persisted && session.token !== (sessionStorage.getItem("token") ?? "")) reload();
+});
 byId("skip").onclick = () => byId("main").focus();
-addEventListener("hashchange", navigate);
+addEventListener("hashchange", urlChanged);
 addEventListener("keydown", shortcut);
+claimUrl();
 showAccount();
 start();

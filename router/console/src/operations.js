@@ -1,9 +1,11 @@
 // The operations page: plans rebalances, controls operations, and drains or removes nodes.
 import { admin, may } from "./api.js";
 import { live, members, refresh, staleNotice, watch } from "./live.js";
+import { nodeButton } from "./shards.js";
 import {
   ask, badge, button, bytes, card, code, dialog, div, duration, field, h, heading, muted, patch, plural, submit, table, time,
 } from "./ui.js";
+import { checkUnchanged } from "./writes.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";
@@ -84,7 +86,7 @@ export function growthCard({ growth }) {
 /** @param {ClusterNode} node */
 function nodeRow({ id, state, addr, replicas }) {
   const [name, path] = [`node ${id}`, `nodes/${id}`];
-  return [h("b", {}, `Node ${id}`), badge(state), code(addr), replicas, div("row",
+  return [nodeButton(id), badge(state), code(addr), replicas, div("row",
     state === "draining"
       ? button("Undrain", () => post(`${path}:undrain`), { "aria-label": `Undrain ${name}` })
       : confirmed("Drain", name, "Its replicas move to the other nodes while requests continue.", `${path}:drain`),
@@ -109,8 +111,11 @@ function setReplicas() {
   ask("Change the replica count", [
     h("p", {}, "3 replicas survive the loss of one node, and 5 the loss of two. Requests continue meanwhile."),
     field("Replicas of each shard", "replicas", count),
-  ], submit("Set replicas"), (values) =>
-    admin("POST", "cluster:setReplicas", { replicas: Number(values.replicas) }).then(refresh));
+  ], submit("Set replicas"), async (values) => {
+    const replicas = Number(values.replicas);
+    checkUnchanged("the replica count", (await admin("GET", "cluster")).replicationFactor, count.value, replicas);
+    await admin("POST", "cluster:setReplicas", { replicas }).then(refresh);
+  });
 }
 
 /** @type {Page} */

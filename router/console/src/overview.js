@@ -4,7 +4,7 @@ import { link } from "./collections.js";
 import { SAMPLES_MAX, live, loaded, members, polled, staleNotice, total, watch } from "./live.js";
 import { growthCard, isOpen, operationTable } from "./operations.js";
 import { problem, standbyCard } from "./problems.js";
-import { shardMap } from "./shards.js";
+import { nodeButton, shardMap } from "./shards.js";
 import { badge, bytes, card, code, div, duration, h, heading, muted, number, patch, plural, svg, table, time } from "./ui.js";
 
 const CONDITIONS_SHOWN = 3;
@@ -32,7 +32,7 @@ function nodeRow(node) {
   const own = live.cluster?.conditions?.filter(({ subject, kind }) => subject === `node ${node.id}` && !["node_down", "node_starting"].includes(kind)) ?? [];
   const states = div("row", badge(node.state), own.map(({ severity, kind }) => badge(severity, kind.replaceAll("_", " "))));
   return [
-    h("b", {}, `Node ${node.id}`), states, code(node.addr), node.zone || "–",
+    nodeButton(node.id), states, code(node.addr), node.zone || "–",
     [led, `${node.leaders} of ${node.replicas}`], ...figures.map((figure) => (reports ? figure : "–")), muted(node.version),
   ];
 }

@@ -1,20 +1,31 @@
 // Runs a listing, query or lookup, and shows the documents one page at a time.
-import { ApiError, get, hasStatus, post, query } from "./api.js";
+import { SCAN_BYTES_MAX } from "./advice.js";
+import { ApiError, get, hasStatus, isProblem, post, query } from "./api.js";
+import { visibleCollections } from "./collections.js";
 import { editDocument } from "./editor.js";
-import { items, members } from "./json.js";
+import { items, members, valuesAt } from "./json.js";
 import { load, target } from "./store.js";
 import { button, code, div, empty, muted, patch, plural, shorten, split, table, warning } from "./ui.js";
 
 const COLUMNS_MAX = 12;
-/** Reading this much costs a cluster little, and usually takes one request. */
-export const SCAN_BYTES_MAX = 10 * 1024 ** 2;
+const LINKS_MAX = 10;
+const RETRY_MS = 1000;
 
 /** Such a search uses `:query`; others are listings. @param {Values} search */
 const isQuery = ({ filter, orderBy, fields, expand }) => Boolean(filter || orderBy || fields || expand);
 
 /** A query that looks mistaken is left out, because a scan would hide the advice. @param {unknown} error */
-const lacksIndex = (error) =>
-  error instanceof ApiError && (error.problem.canScan || error.problem.type === "urn:borough:problem:index-building");
+const lacksIndex = (error) => (error instanceof ApiError && error.problem.canScan) || isProblem(error, "index-building");
+
+/** Shows why a search failed, and repeats it while its index is being built. @param {Element} parent @param {Explain} explain @param {Action} retry */
+function explaining(parent, explain, retry) {
+  let timer = 0;
+  return (/** @type {unknown} */ error) => {
+    patch(parent, div("pad", explain(error)));
+    clearTimeout(timer);
+    if (isProblem(error, "index-building")) timer = window.setTimeout(() => parent.isConnected && retry(), RETRY_MS);
+  };
+}
 
 /**
  * Sends the requests of one search. If no index serves it and the collection is small, it scans from then on, as the page tokens require.
@@ -62,6 +73,16 @@ const columnsOf = (item) => new Map([
   ...members(item.get("document") ?? "{}"),
 ]);
 
+/** The keys that a document's references name, by column. @param {Collection[]} all @param {Key} key @param {string} document */
+function targetsOf(all, { collection, id, sort }, document) {
+  const find = (/** @type {string} */ wanted) => all.find(({ name }) => name === wanted);
+  return new Map(find(collection)?.references?.map(({ name, field, to }) => {
+    const stored = valuesAt(document, field).filter((text) => text !== "null").map((text) => (text.startsWith('"') ? JSON.parse(text) : text));
+    const keys = field === "id" ? [id] : field === "sort" && !stored.length ? [sort] : stored;
+    return [`→ ${name}`, keys.map((key) => (find(to)?.sortKey ? { collection: to, id, sort: key } : { collection: to, id: key }))];
+  }));
+}
+
 /** @param {Collection} info @param {Values} search @param {Ask} ask @param {string} [pageToken] @returns {Promise<Rows>} */
 async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) {
   const { id, filter, orderBy, start, end, reverse, expand } = search;
@@ -82,10 +103,11 @@ async function fetchPage({ name: collection, sortKey }, search, ask, pageToken) 
     ? runQuery(ask, search, { pageSize: 50, pageToken, explain: true, expand: expand ? expansion(expand) : undefined })
     : get(`${target(collection, id)}?${params}`));
   const page = JSON.parse(text);
-  const rows = items(text).map((item, index) => ({
-    key: { collection, id: page.items[index].id, sort: page.items[index].sort ?? undefined },
-    fields: columnsOf(members(item)),
-  }));
+  const all = expand ? await visibleCollections() : [];
+  const rows = items(text).map(members).map((item, index) => {
+    const key = { collection, id: page.items[index].id, sort: page.items[index].sort ?? undefined };
+    return { key, fields: columnsOf(item), targets: targetsOf(all, key, item.get("document") ?? "{}") };
+  });
   return { rows, next: page.nextPageToken, plan: page.plan, warnings: page.warnings };
 }
 
@@ -95,17 +117,26 @@ function cell(text) {
   return text && div(`clip ${/^[[{]/.test(text) ? "muted" : "literal"}`, code(shorten(text, 120)));
 }
 
+/** @param {Key[]} keys @param {string | undefined} text @param {Action} changed */
+const targetCell = (keys, text, changed) => (!text || text === "null" ? cell(text) : div("wrap target",
+  keys.slice(0, LINKS_MAX).map((key) =>
+    button(code(`${key.collection} / ${key.sort ?? key.id}`), () => editDocument(key, changed), { class: "link clip" })),
+  div("muted", code(shorten(text, 400)))));
+
 /** @param {Row[]} rows @param {Action} changed */
 function documentTable(rows, changed) {
   const sorted = rows.some((row) => row.key.sort);
-  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))]
-    .filter((name) => sorted || name !== "id").slice(0, COLUMNS_MAX);
+  const names = [...new Set(rows.flatMap((row) => [...row.fields.keys()]))].filter((name) => sorted || name !== "id");
+  const hidden = names.splice(COLUMNS_MAX);
   // A sort key wraps, or a long id would hide it.
-  const cells = rows.map(({ key, fields }) => [
+  const cells = rows.map(({ key, fields, targets }) => [
     button(code(key.id, sorted && ` / ${key.sort}`), () => editDocument(key, changed), { class: sorted ? "link clip wrap" : "link clip" }),
-    ...names.map((name) => cell(fields.get(name))),
+    ...names.map((name) => (targets?.has(name) ? targetCell(targets.get(name) ?? [], fields.get(name), changed) : cell(fields.get(name)))),
   ]);
-  return table("Documents", [sorted ? "Id / sort key" : "Id", ...names.map((name) => shorten(name, 40))], cells, "No documents.");
+  return [
+    table("Documents", [sorted ? "Id / sort key" : "Id", ...names.map((name) => shorten(name, 40))], cells, "No documents."),
+    hidden.length > 0 && div("pad muted", `Not shown: ${plural(hidden.length, "more field")} (${shorten(hidden.join(", "), 200)}). Choose fields with “Show only”.`),
+  ];
 }
 
 /** The results of one search. `reload` fetches them. @param {Collection} collection @param {Values} search @param {Explain} explain */
@@ -115,20 +146,30 @@ export function results(collection, search, explain) {
   /** @type {string[]} The page tokens that led to the current page. */
   let trail = [];
 
-  /** @param {string[]} tokens */
-  async function show(tokens) {
+  const fail = explaining(list, explain, reload);
+
+  /** @param {string[]} tokens @param {boolean} isLast The page after it has turned out to be empty. @returns {Promise<void>} */
+  async function show(tokens, isLast = false) {
     const { rows, next, plan, warnings } = await fetchPage(collection, search, ask, tokens.at(-1));
+    if (!rows.length && !next && tokens.length) return show(tokens.slice(0, -1), true);
     trail = tokens;
     patch(list, warnings && div("pad", warnings.map((text) => warning(text))),
       rows.length || !next ? documentTable(rows, reload) : empty("No match so far. The search continues on the next page."));
     patch(pager, plan && muted(`Read ${plural(plan.rowsRead, "row")} ${plan.index ? `of ${plan.index}` : "without an index"}`, plan.sorted && ", and sorted the matches"),
       muted(`Page ${trail.length + 1}`),
-      button("Previous", () => show(trail.slice(0, -1)), { disabled: !trail.length }),
-      button("Next", () => next && show([...trail, next]), { disabled: !next }));
+      button("Previous", () => turn(trail.slice(0, -1)), { class: "repeats", disabled: !trail.length }),
+      button("Next", () => next && turn([...trail, next]), { class: "repeats", disabled: !next || isLast }));
+  }
+
+  /** @param {string[]} tokens */
+  async function turn(tokens) {
+    await show(tokens);
+    list.querySelector(".scroll")?.scrollTo({ top: 0 });
+    list.scrollIntoView({ block: "nearest" });
   }
 
   function reload() {
-    show(trail).catch((error) => patch(list, div("pad", explain(error))));
+    show(trail).catch(fail);
     if (search.id) return;
     countMatches(collection.name, search)
       .then((total) => patch(count, plural(total, "document")), () => patch(count, "Count unavailable"));
@@ -160,8 +201,9 @@ export function groups({ name }, search, explain) {
     }).concat(warnings.map((advice) => warning(advice)));
     return [notes.some(Boolean) && div("pad", notes), table("Groups", [...groupBy, ...columns], items(text).map(row))];
   }
-  const reload = () => ask("aggregate", { groupBy, select })
-    .then(show, (error) => div("pad", explain(error)))
-    .then((result) => patch(element, result));
+  const fail = explaining(element, explain, reload);
+  function reload() {
+    ask("aggregate", { groupBy, select }).then((text) => patch(element, show(text)), fail);
+  }
   return { element, reload };
 }

@@ -1,6 +1,6 @@
-// The shard map: one cell per shard. It is a single tab stop; arrow keys move within it.
+// The shard map, and the list of one node's shards. The map is a single tab stop; arrow keys move within it.
 import { live } from "./live.js";
-import { badge, button, bytes, card, code, dialog, div, facts, h, muted, number, tone, words } from "./ui.js";
+import { badge, button, bytes, card, code, dialog, div, facts, h, muted, number, table, tone, words } from "./ui.js";
 
 let current = 0;
 
@@ -34,6 +34,16 @@ function details(shard) {
     ...(live.updated ? figures : {}),
   }));
 }
+
+/** A node's name, which opens the list of its shards. @param {number} node */
+export const nodeButton = (node) => button(h("b", {}, `Node ${node}`), () => {
+  const rows = live.cluster?.shards.filter(({ replicas, learners }) => [...replicas, ...learners].includes(node)).map((shard) => [
+    button(`Shard ${shard.id}`, () => details(shard), { class: "link" }),
+    shard.leader === node ? "Leader" : shard.learners.includes(node) ? "Learner" : "Follower",
+    badge(shard.state), live.updated ? `${number(shard.keys)} (${bytes(shard.bytes)})` : "–",
+  ]);
+  dialog(`Shards of node ${node}`, div("card", table("Shards", ["Shard", "Role", "State", "Documents"], rows ?? [], "No shards.")));
+}, { class: "link" });
 
 /** @param {Shard[]} shards */
 export function shardMap(shards) {

@@ -1,10 +1,18 @@
 // The tokens page: lists, creates and revokes bearer tokens.
-import { admin, session } from "./api.js";
+import { admin, hasStatus, session } from "./api.js";
 import {
   amount, ask, badge, button, caution, checkbox, code, copyable, dialog, div, field, form, h, heading, muted, patch, replace, submit, table, time, toast,
 } from "./ui.js";
+import { checkUnchanged } from "./writes.js";
 
 const RIGHTS = ["read", "write", "admin", "monitor", "backup", "schema"];
+
+/** Until the secret is copied, it is guarded like a draft. @param {string} token */
+export function showSecret(token) {
+  const element = dialog("Token created", caution("Copy it now. It cannot be shown again."), copyable("Token", token));
+  element.classList.add("uncopied");
+  element.oncopy = () => element.classList.remove("uncopied");
+}
 
 /** @param {Action} changed */
 function createToken(changed) {
@@ -16,9 +24,13 @@ function createToken(changed) {
         collections: values.collections.match(/[^\s,]+/g) ?? undefined,
         partition: values.partition || undefined,
         ttl: values.days ? `${values.days}d` : undefined,
+      }).catch(async (error) => {
+        if (!hasStatus(error, 409)) throw error;
+        await changed();
+        throw new Error(`${error.message}. If its secret never reached you, revoke it and create it again.`, { cause: error });
       });
       element.close();
-      dialog("Token created", caution("Copy it now. It cannot be shown again."), copyable("Token", token));
+      showSecret(token);
       await changed();
     },
     div("fields",
@@ -35,6 +47,11 @@ function createToken(changed) {
 function tokenRow({ name, rights, collections, partition, created, expires, source }, changed) {
   const effect = name === session.identity?.name ? "You are signed in with this token." : "Its users lose access within seconds.";
   const revoke = () => ask(`Revoke ${name}?`, effect, submit("Revoke", "danger"), async () => {
+    /** @type {Token[]} */
+    const all = (await admin("GET", "tokens")).items;
+    const current = all.find((token) => token.name === name);
+    if (current?.created !== created) await changed();
+    if (current) checkUnchanged(`the token ${name}`, current.created, created);
     await admin("DELETE", `tokens/${encodeURIComponent(name)}`);
     toast(`Revoked ${name}`);
     await changed();

@@ -4,6 +4,7 @@
 type Child = Node | string | number | false | null | undefined | Child[];
 type Props = Record<string, string | number | boolean | undefined | ((event: any) => unknown)>;
 type Values = Record<string, string>;
+type Options = Record<string, unknown>;
 type Action = () => unknown;
 type Submit = (values: Values) => unknown;
 interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
@@ -12,14 +13,19 @@ interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
 type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
 
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string }
-interface Problem {
-  status: number; type?: string; detail: string; outcome?: string; canScan?: boolean; suggestedIndex?: Pick<Index, "fields">;
+interface Answer { response: Response; text: string }
+/** A write whose outcome is unknown. `warned` is set once the user has agreed to go on with another. */
+interface Attempt { key: string; at: number; warned?: boolean }
+type Writer = <T>(request: Call, send: (request: Call) => Promise<T>) => Promise<T>;
+interface Suggestion { suggestedIndex?: Pick<Index, "fields" | "where"> & { scope?: string }; suggestedName?: string; caveat?: string }
+interface Problem extends Suggestion {
+  status: number; type?: string; detail: string; outcome?: string; canScan?: boolean;
 }
 interface Key { collection: string; id: string; sort?: string }
 interface Stored { text: string; etag: string; expires?: string }
 interface Collection {
   name: string; sortKey?: boolean; defaultTtl?: string; requirePreconditions?: boolean;
-  maxBytes?: number; maxPartitionBytes?: number; rules?: Values; restoring?: boolean;
+  maxBytes?: number; maxPartitionBytes?: number; rules?: Values; restoring?: boolean; references?: Reference[];
 }
 interface Index {
   name: string; unique?: boolean; scope: string; where?: string; state: string; operation: string;
@@ -83,9 +89,9 @@ interface Sample { reads?: number; writes?: number; errors?: number; p99?: numbe
 interface Scrape { process: string; at: number; errors: number; buckets: Map<number, number> }
 
 interface Draft { method: string; path: string; headers: string; body: string; status?: number }
-interface Row { key: Key; fields: Map<string, string> }
+interface Row { key: Key; fields: Map<string, string>; targets?: Map<string, Key[]> }
 interface Rows { rows: Row[]; next?: string; warnings?: string[]; plan?: { index?: string; rowsRead: number; sorted?: boolean } }
-interface QueryShape { collection: string; shape: string; requests: number; totalMs: number; advice?: string }
+interface QueryShape extends Suggestion { collection: string; shape: string; requests: number; totalMs: number; advice?: string; index?: string }
 
 type Listing<T> = Polled<{ items: T[]; unreachable?: number[] }>;
 type Findings = { findings: Finding[] };

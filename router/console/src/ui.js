@@ -6,6 +6,7 @@ export * from "./dom.js";
 export * from "./format.js";
 
 const ROWS_MAX = 500;
+const EDITABLE = ":is(input, textarea, select):is(:not([readonly]), .held)";
 const TONES = {
   good: ["up", "healthy", "done", "ready", "enforced"],
   info: ["moving", "running", "copying", "starting", "draining", "building", "checking", "standby"],
@@ -79,6 +80,13 @@ async function act(event, action) {
   }
 }
 
+// The second click of a double click would reach whatever the first one put under the pointer.
+addEventListener("click", (event) => {
+  if (event.detail < 2 || !(event.target instanceof Element && event.target.closest("button:not(.repeats)"))) return;
+  event.preventDefault();
+  event.stopPropagation();
+}, true);
+
 /** @param {Child} label @param {Action} action @param {Props} props */
 export const button = (label, action, props = {}) =>
   h("button", { type: "button", onclick: (event) => act(event, action), ...props }, label);
@@ -86,13 +94,37 @@ export const button = (label, action, props = {}) =>
 /** @param {string} label */
 export const submit = (label, style = "primary") => h("button", { class: style }, label);
 
-/** Ctrl+Enter also submits. @param {Submit} action @param {Child[]} children */
+/**
+ * Keeps the fields of open dialogs as they are while `action` runs, because it may close them. Disabled fields would lose the focus.
+ * @param {Action} action
+ */
+async function holdingFields(action) {
+  const released = new AbortController();
+  const { signal } = released;
+  for (const control of /** @type {NodeListOf<HTMLInputElement>} */ (document.querySelectorAll(`dialog[open] ${EDITABLE}:not(.held)`))) {
+    const { value, checked } = control;
+    const hold = (/** @type {boolean} */ on) => control.toggleAttribute("readonly", control.classList.toggle("held", on));
+    hold(true);
+    // `readonly` has no effect on checkboxes and lists.
+    control.addEventListener("input", () => Object.assign(control, { value, checked }), { signal });
+    signal.addEventListener("abort", () => hold(false));
+  }
+  try {
+    await action();
+  } finally {
+    released.abort();
+  }
+}
+
+/** Ctrl+Enter also submits, unless the form confirms something dangerous. @param {Submit} action @param {Child[]} children */
 export function form(action, ...children) {
   const element = h("form", { autocomplete: "off", spellcheck: "false", autocapitalize: "off" }, children, div("errors"));
   const values = () => Object.fromEntries([...new FormData(element)].map(([name, value]) => [name, String(value)]));
-  element.onsubmit = (event) => act(event, () => action(values()));
+  element.onsubmit = (event) => act(event, () => holdingFields(() => action(values())));
   element.onkeydown = (event) => {
-    if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) element.requestSubmit();
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey)) return;
+    event.preventDefault();
+    if (!event.repeat && !element.querySelector(".danger")) element.requestSubmit();
   };
   return element;
 }
@@ -128,11 +160,49 @@ export function table(name, columns, rows, none = "None.") {
 export const facts = (values) =>
   h("dl", {}, Object.entries(values).map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 
-/** Opens a modal dialog. Its `cancel` event can prevent closing. @param {string} title @param {Child[]} children */
+/** @type {WeakMap<Element, string>} What each dialog's fields held when it opened. */
+const initial = new WeakMap();
+
+/** @param {Element} element */
+const entered = (element) => JSON.stringify([.../** @type {NodeListOf<HTMLInputElement>} */ (
+  element.querySelectorAll(EDITABLE))].map(({ value, checked }) => [value, checked]));
+
+/** What is typed to confirm a dangerous action is no draft. @param {Element} element */
+const isEdited = (element) =>
+  element.matches(".uncopied") || (!element.querySelector(".danger") && entered(element) !== initial.get(element));
+
+export const openDialogs = () => [...document.querySelectorAll("dialog")].filter(({ open }) => open);
+
+export const hasEditedDialog = () => openDialogs().some(isEdited);
+
+/** Runs `action`, but asks first if that loses a draft. @param {boolean} hasDraft @param {Action} action */
+export function discarding(hasDraft, action) {
+  const title = document.querySelector(".uncopied") ? "Discard the token without copying it?" : "Discard your changes?";
+  if (!hasDraft) return action();
+  openDialogs().find(({ ariaLabel }) => ariaLabel === title)?.close();
+  ask(title, null, submit("Discard", "danger"), action);
+}
+
+/** @param {HTMLDialogElement} element */
+const dismiss = (element) => discarding(isEdited(element), () => element.close());
+
+// A browser lets a page prevent only the first of several `cancel` events.
+addEventListener("keydown", (event) => {
+  const top = event.key === "Escape" && !event.isComposing && openDialogs().at(-1);
+  if (!top) return;
+  event.preventDefault();
+  dismiss(top);
+});
+
+/** Opens a modal dialog, which asks before it discards edits. @param {string} title @param {Child[]} children */
 export function dialog(title, ...children) {
-  const cancel = () => element.dispatchEvent(new Event("cancel", { cancelable: true })) && element.close();
-  const close = button(icon("M6 6l12 12M18 6 6 18"), cancel, { class: "quiet", "aria-label": "Close" });
+  const close = button(icon("M6 6l12 12M18 6 6 18"), () => dismiss(element), { class: "quiet", "aria-label": "Close" });
   const element = h("dialog", { "aria-label": title }, div("bar", h("h2", {}, title), close), div("pad stack", children));
+  initial.set(element, entered(element));
+  element.oncancel = (event) => {
+    event.preventDefault();
+    dismiss(element);
+  };
   element.onclose = () => element.remove();
   document.body.append(element);
   element.showModal();
@@ -142,7 +212,7 @@ export function dialog(title, ...children) {
 
 /**
  * A dialog with a form, which closes when the action succeeds.
- * @param {string} title @param {Child} content @param {HTMLElement} confirm
+ * @param {string} title @param {Child} content @param {Child} confirm
  * @param {Submit} action
  */
 export function ask(title, content, confirm, action) {
@@ -150,6 +220,13 @@ export function ask(title, content, confirm, action) {
     await action(values);
     element.close();
   }, content, div("row end", confirm)));
+  return element;
+}
+
+/** Shows the page at `hash`, even if it is the current one, once the calling dialog has closed. @param {string} hash */
+export function go(hash) {
+  if (hash === location.hash) setTimeout(() => dispatchEvent(new HashChangeEvent("hashchange", { oldURL: location.href })));
+  else location.assign(hash);
 }
 
 /** Shows text and copies it on request. @param {string} label @param {string} text */

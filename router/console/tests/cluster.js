@@ -77,6 +77,11 @@ export class Cluster {
     return text;
   }
 
+  /** Creates a token that may read and write. @param {string} name @param {object} [options] @returns {Promise<string>} */
+  async token(name, options) {
+    return JSON.parse(await this.call("POST", "/admin/v1/tokens", { name, rights: ["read", "write"], ...options })).token;
+  }
+
   async stop() {
     await Promise.all(this.#children.map((child) => child.kill("SIGKILL") && once(child, "exit")));
     rmSync(this.#dir, { recursive: true, maxRetries: 10 });

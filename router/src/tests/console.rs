@@ -4,7 +4,7 @@ use super::World;
 use crate::config::Config;
 
 #[tokio::test]
-async fn every_file_is_served_and_together_they_stay_under_100_kb() {
+async fn every_file_is_served_and_together_they_stay_under_60_kb() {
     let world = World::new().await;
     let mut bytes = 0;
     for entry in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console/src")).unwrap() {
@@ -15,18 +15,17 @@ async fn every_file_is_served_and_together_they_stay_under_100_kb() {
             name => format!("/console/{name}"),
         };
         let reply = world.get(&path).await;
-        let (served, source) =
-            (String::from_utf8_lossy(&reply.body), std::fs::read_to_string(entry.path()).unwrap());
-        assert_eq!(served.split('\n').count(), source.split('\n').count(), "{path}: {}", reply.status);
-        for (served, line) in served.split('\n').zip(source.split('\n')) {
-            let text = line.trim();
-            let is_block = text.starts_with("/**") && text.ends_with("*/") && text.matches("*/").count() == 1;
-            assert_eq!(served, if is_block || text.starts_with("//") { "" } else { line }, "{path}");
-        }
+        let served = if path == "/console" {
+            String::from_utf8(reply.body.to_vec()).unwrap()
+        } else {
+            assert_eq!(reply.header("content-encoding"), "gzip", "{path}");
+            std::io::read_to_string(flate2::read::GzDecoder::new(&reply.body[..])).unwrap()
+        };
+        assert_eq!(served, std::fs::read_to_string(entry.path()).unwrap(), "{path}");
         assert!(reply.header("content-security-policy").starts_with("default-src 'none'"), "{path}");
         bytes += reply.body.len();
     }
-    assert!((1..100_000).contains(&bytes), "{bytes} bytes");
+    assert!((1..60_000).contains(&bytes), "{bytes} bytes");
     assert_eq!(world.get("/console/../Cargo.toml").await.status, 404);
     assert_eq!(world.put("/console", "{}").await.status, 405);
 }

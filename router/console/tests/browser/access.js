@@ -27,7 +27,7 @@ test("a new token sees what its rights cover until it is revoked", async (t) => 
   await admin.press("New token");
   await admin.submit({ Name: "shop", "Collections, comma-separated": "orders", "Partition (id)": "42" }, "Create");
   const token = await admin.field("Token").inputValue();
-  await admin.press("Close");
+  for (const button of ["Copy", "Close"]) await admin.press(button);
   await admin.dialogsClosed();
   await admin.seesRow(/shop read orders, partition 42/);
   assert.ok(!(await admin.page.content()).includes(token));
@@ -43,6 +43,17 @@ test("a new token sees what its rights cover until it is revoked", async (t) => 
   await admin.sees("Revoked shop");
   await reader.press("Search");
   await reader.sees("expired or was revoked");
+});
+
+test("a reader of every collection sees them, with sort-key fields only where they apply", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/orders", { sortKey: true });
+  const user = await visit(t, cluster);
+  await user.signIn(await cluster.token("analyst", { rights: ["read"] }));
+  for (const [name, fields] of Object.entries({ users: 0, orders: 1 })) {
+    await user.press(name, "link");
+    await user.top.getByRole("heading", { name }).waitFor();
+    assert.equal(await user.field("From sort key").count(), fields);
+  }
 });
 
 test("a monitor sees the cluster's health, but no keys and no tokens", async (t) => {

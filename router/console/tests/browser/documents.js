@@ -34,14 +34,9 @@ for (const name of ["mouse", "keyboard"]) {
     await cluster.call("PATCH", path, { name: "Alan" });
     await user.submit({ Document: edited }, "Save");
     assert.match(await user.field("Stored version").inputValue(), /Alan/);
-    await user.top.locator("form[aria-busy]").waitFor({ state: "detached" });
-    const again = user.page.waitForResponse(/:batchGet/);
-    await user.page.keyboard.press("Control+Enter");
-    await again;
-    await user.top.locator("form[aria-busy]").waitFor({ state: "detached" });
     assert.match(await cluster.call("GET", path), /Alan/);
     await user.screenshot("conflict");
-    await user.press("Overwrite");
+    for (const button of ["Overwrite…", "Overwrite"]) await user.press(button);
     await user.seesRow(/42 Grace/);
     assert.equal(await cluster.call("GET", `${path}?view=stored`), '{"name":"Grace","7":9007199254740993,"price":1.50}');
     assert.equal(await expiry(), expires);
@@ -105,6 +100,36 @@ test("pages and ranges of a sorted collection", async (t) => {
   await user.dialogsClosed();
   await user.press("Indexes");
   await user.seesRow(/byLikes likes:number \(partition\)/);
+});
+
+test("a page starts at its top, names hidden fields, and gives way when it is emptied", async (t) => {
+  await cluster.call("PUT", "/admin/v1/collections/wide", { sortKey: true });
+  const document = Object.fromEntries(Array.from({ length: 14 }, (_, n) => [`f${n}`, n]));
+  for (const [start, length] of [[100, 100], [200, 1]]) {
+    const writes = Array.from({ length }, (_, n) => ({ put: { id: "w", sort: `${start + n}`, document } }));
+    await cluster.call("POST", "/v1/wide:batchWrite", { writes });
+  }
+  const user = await visit(t, cluster, { hash: "#documents?collection=wide" });
+  await user.signIn();
+  await user.sees("Not shown: 2 more fields (f12, f13)");
+  await user.top.getByText("w / 149").scrollIntoViewIfNeeded();
+  await user.press("Next");
+  await user.sees("Page 2");
+  assert.ok(await user.top.getByText("w / 150").evaluate((cell) => {
+    const { x, y } = cell.getBoundingClientRect();
+    return globalThis.document.elementFromPoint(x + 2, y + 2) === cell;
+  }));
+  for (const button of ["Next", "w / 200", "Delete…", "Delete"]) await user.press(button);
+  for (const text of ["100 documents", "Page 2", "w / 199"]) await user.sees(text);
+});
+
+test("a missing collection is shown once it has been created", async (t) => {
+  const user = await visit(t, cluster, { hash: "#documents?collection=later" });
+  await user.signIn();
+  await user.sees("there is no collection");
+  await user.press("New collection");
+  await user.submit({ Name: "later" }, "Create");
+  await user.sees("No documents.");
 });
 
 test("queries and counts use an index created in the console", async (t) => {
@@ -216,7 +241,7 @@ test("aggregates, sorted scans and the index that they lack", async (t) => {
   await user.submit({ "Group by": "", Compute: "", Filter: 'shop = "secret"', "Order by": "total" }, "Search");
   await user.sees("and sorted the matches");
   await user.press("Health", "link");
-  await user.seesRow(/sales: shop = \? ORDER BY total.*needs an index on \(shop, total\)/);
+  await user.seesRow(/sales: shop = \? ORDER BY total.*needs an index on shop, total/);
   assert.equal(await user.top.getByText("secret").count(), 0);
 });
 
@@ -273,7 +298,10 @@ test("a reference lists its orphans, is enforced once they are repaired, and exp
   assert.equal(await user.page.locator("i").count(), 0);
   await user.submit({ Id: "acme", Expand: "board" }, "Search");
   await user.seesRow(/kept .*hidden/);
-  await user.press("acme / kept");
+  await user.screenshot("expanded reference");
+  await user.press("boards / b1");
+  assert.match(await user.field("Document").inputValue(), /hidden/);
+  for (const button of ["Close", "acme / kept"]) await user.press(button);
   assert.deepEqual(JSON.parse(await user.field("Document").inputValue()), { board: "b1" });
   await user.press("Close");
 
@@ -291,12 +319,15 @@ test("the dialogs that delete say what else will go", async (t) => {
     await cluster.call("PUT", `/admin/v1/collections/${name}/references/up`, { field: "up", to, onDelete });
   }
   await cluster.call("PUT", "/v1/lanes/acme/done", {});
+  for (const [path, up] of [["tasks/acme/1", "done"], ["tasks/acme/2", "done"], ["remarks/acme/r", "2"], ["bills/acme/b", "r"]]) {
+    await cluster.call("PUT", `/v1/${path}`, { up });
+  }
   for (const buttons of [["acme / done", "Delete…"], ["Delete all items…"]]) {
     const user = await visit(t, cluster, { hash: "#documents?collection=lanes&id=acme" });
     await user.signIn();
     for (const button of buttons) await user.press(button);
-    await user.sees("Also deletes any documents in tasks whose up names a deleted one in lanes");
-    await user.sees("Removes the reference from any documents in remarks");
+    await user.sees("Also deletes 2 documents in tasks.");
+    await user.sees("Removes the reference from 1 document in remarks.");
     assert.doesNotMatch(await user.top.innerText(), /bills/);
   }
 });

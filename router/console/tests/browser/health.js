@@ -38,6 +38,11 @@ test("missing and failing backups show until one succeeds", async (t) => {
   assert.equal(await backUp(`${dir}/backups`), 0);
   await user.sees("no problems");
   await user.sees("Newest backup");
+  const { backup } = JSON.parse(await cluster.call("GET", "/admin/v1/cluster"));
+  const card = user.top.locator('[data-key="Backups"]');
+  assert.deepEqual((await card.getByRole("definition").allTextContents()).slice(1), [`${backup.cut}`, backup.chain]);
+  assert.equal(await backUp(`${dir}/backups`), 0);
+  await card.getByText(`${JSON.parse(await cluster.call("GET", "/admin/v1/cluster")).backup.cut}`, { exact: true }).waitFor();
   await user.sees("resolved the cluster has never been backed up");
   await green.getByText("4 shards healthy").waitFor();
 });

@@ -62,6 +62,29 @@ test("pages fit and are accessible", async (t) => {
   }
 });
 
+test("large text breaks no word of the navigation", async (t) => {
+  const user = await visit(t, cluster);
+  await user.signIn();
+  await user.page.locator("nav a").evaluateAll((links) => links.forEach((link) => (link.style.fontSize = "28px")));
+  for (const width of [360, 800, 1600]) {
+    await user.page.setViewportSize({ width, height: 900 });
+    const broken = await user.page.locator("nav a").evaluateAll((links) => links.filter((link) => {
+      const range = new Range();
+      range.selectNode(link.childNodes[1]);
+      return range.getClientRects().length > 1 || link.scrollWidth > link.clientWidth;
+    }).map((link) => link.textContent));
+    assert.deepEqual(broken, [], `at ${width} px`);
+  }
+});
+
+test("a node's name lists its shards", async (t) => {
+  const user = await visit(t, cluster, { keyboard: true });
+  await user.signIn();
+  await user.press("Node 2");
+  await user.seesRow(/Shard \d+ (Leader|Follower)/);
+  assert.equal(await user.top.getByRole("button", { name: /^Shard/ }).count(), 8);
+});
+
 test("the theme switch survives a reload", async (t) => {
   const user = await visit(t, cluster);
   const background = () => user.page.evaluate(() => getComputedStyle(document.body).backgroundColor);

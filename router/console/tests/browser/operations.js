@@ -1,4 +1,5 @@
 // Operations on a cluster without tokens. Transfers are throttled, so that there is time to pause them.
+import assert from "node:assert/strict";
 import { test } from "node:test";
 import { setUp, visit } from "../browser.js";
 
@@ -28,14 +29,22 @@ test("plan, pause, resume and cancel a rebalance, then drain a node", async (t) 
   await user.press("Start rebalance");
   await user.press("Pause");
   await user.seesRow(/rebalance paused/);
+  const [{ id }] = JSON.parse(await cluster.call("GET", "/admin/v1/operations")).items;
+  const state = async () => JSON.parse(await cluster.call("GET", `/admin/v1/operations/${id}`)).state;
+  // The second click of a double click on Pause lands on Resume.
+  await user.top.getByRole("button", { name: "Resume" }).hover();
+  await user.page.mouse.down({ clickCount: 2 });
+  await user.page.mouse.up({ clickCount: 2 });
   await user.screenshot("paused operation");
+  assert.equal(await state(), "paused");
   await user.press("Resume");
   await user.seesRow(/rebalance running/);
-  const [{ id }] = JSON.parse(await cluster.call("GET", "/admin/v1/operations")).items;
+  assert.equal(await state(), "running");
   await user.press(`#${id} rebalance`);
   await user.sees("From node");
   for (const button of ["Close", `Cancel operation ${id}`, `Cancel operation ${id}`]) await user.press(button);
   await user.seesRow(/rebalance cancelled/);
+  assert.equal(await state(), "cancelled");
 
   for (const button of ["Drain node 4", "Drain node 4", "Undrain node 4"]) await user.press(button);
   await user.seesRow(/Node 4 up/);

@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { test } from "node:test";
 import { curl } from "../../src/curl.js";
-import { checkObject, compact, elements, members, pretty } from "../../src/json.js";
+import { checkObject, compact, elements, members, pretty, valuesAt } from "../../src/json.js";
 import { between, parseScrape } from "../../src/metrics.js";
 
 test("formatting changes only white space", () => {
@@ -18,6 +18,12 @@ test("formatting changes only white space", () => {
 test("values are extracted verbatim", () => {
   assert.deepEqual(elements(' [ 1.0 , {"a": [2]}, "]" ,[]] '), ["1.0", '{"a": [2]}', '"]"', "[]"]);
   assert.deepEqual([...members('{"__proto__":{},"\\n":1e3}')], [["__proto__", "{}"], ["\n", "1e3"]]);
+});
+
+test("a path leads through objects and arrays", () => {
+  const text = '{"lines":[{"p":9007199254740993},{},3,{"p":"b"}],"a.b":{"c":["x"]}}';
+  assert.deepEqual(valuesAt(text, ".lines[].p"), ["9007199254740993", '"b"']);
+  assert.deepEqual(valuesAt(text, '.["a.b"].c'), ['"x"']);
 });
 
 test("only objects are documents", () => {
