@@ -77,8 +77,9 @@ pub struct App {
     pub shared_reads: SharedReads<Answer<ReadReply>>,
     pub refreshes: Refreshes,
     pub pulls: Pulls,
-    /// For the statistics: a guessed index and a period, with the index that a sample has made of it.
-    pub suggestions: Cache<(String, u64), Suggestion>,
+    /// For the statistics: a guessed index, the only partition sampled and a period, with the index that the sample has
+    /// made of it. Period 0 has the latest sample that showed all types.
+    pub suggestions: Cache<(String, Option<String>, u64), Suggestion>,
     /// An operation and a second, with the reason why it cannot finish its build.
     pub blocked_builds: Cache<(u64, u64), Option<String>>,
     /// The listener's permits, once it exists.

@@ -172,12 +172,13 @@ export async function showIndexes(collection, created, { suggestedIndex: suggest
     replace(list, table("Indexes", ["Name", "Fields", "State", "Actions"], rows, "No indexes."));
   }
   await load();
+  const offered = suggested?.fields.map(spelled).join(", ");
   ask(`Indexes of ${collection}`, [
     list,
     div("fields",
       field("Name", "name", { required: true, placeholder: "byPrice", value: suggestedName }),
       field("Fields", "fields", {
-        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: suggested?.fields.map(spelled).join(", "),
+        required: true, placeholder: "name:ignore-case, tags:array, at:timestamp:desc", value: offered,
       })),
     caveat && caution(sentence(caveat)),
     muted(suggested
@@ -187,7 +188,9 @@ export async function showIndexes(collection, created, { suggestedIndex: suggest
     checkbox("Unique", "unique"),
     choice("Scope", "scope", SCOPES, suggested?.scope),
   ], submit("Create index"), async ({ name, fields, unique, scope, where }) => {
-    const definition = { fields: split(fields).map(parseField), unique: Boolean(unique), scope, where: where || undefined };
+    // A suggested name may have a colon or a comma.
+    const parsed = fields === offered ? suggested?.fields : split(fields).map(parseField);
+    const definition = { fields: parsed, unique: Boolean(unique), scope, where: where || undefined };
     const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. ${unique ? "It may accept duplicates until it is ready." : "Operations shows the progress."}`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));

@@ -1,8 +1,9 @@
 // The document editor. Every write is conditional. On a conflict it shows both versions, and overwriting needs a confirmation.
 import { hasStatus, isProblem, may } from "./api.js";
 import { consequences } from "./cascades.js";
+import { visibleCollections } from "./collections.js";
 import { checkObject, compact, pretty } from "./json.js";
-import { listDeletions, load, remove, removeAll, save } from "./store.js";
+import { listDeletions, load, OPERATIONS_MAX, remove, removeAll, save } from "./store.js";
 import {
   amount, ask, button, caution, checkbox, code, dialog, div, field, form, h, labelled, muted, plural, replace, submit, time, toast, warning,
 } from "./ui.js";
@@ -115,6 +116,10 @@ export async function editDocument(key, changed) {
   const element = open(title, editor);
 }
 
+/** @param {string} collection */
+const refersToItself = async (collection) =>
+  (await visibleCollections()).find(({ name }) => name === collection)?.references?.some(({ to, onDelete }) => to === collection && onDelete);
+
 /** @param {string} collection @param {string} id @param {Action} changed */
 export function deleteItems(collection, id, changed) {
   const write = writer();
@@ -122,18 +127,26 @@ export function deleteItems(collection, id, changed) {
   let latest;
   /** @type {object[] | undefined} Those that the user has been asked about. */
   let shown;
+  /** @type {Child} */
+  let effects;
   return askToDelete("Delete all items of this id?", "Delete items", async () => {
     const [others, { deletions, more }] = await Promise.all([consequences({ collection, id }, true), listDeletions(collection, id)]);
+    // An attempt without a response may have deleted them, and repeating it tells.
+    if (shown && !deletions.length) return effects;
     latest = deletions;
     shown ??= latest;
-    return [
+    effects = [
       code(`${collection} / ${id}`),
       caution(`This deletes ${more ? "the first " : ""}${plural(latest.length, "item")} and ignores any filter or range of sort keys.`),
       more && h("p", {}, "To delete more at once, use ", code("borough delete-all"), "."),
       others,
     ];
+    return effects;
   }, async () => {
     const deletions = shown ?? [];
+    if (deletions.length > OPERATIONS_MAX && (await refersToItself(collection))) {
+      throw new Error(`Not deleted: the console deletes at most ${plural(OPERATIONS_MAX, "item")} that can refer to each other. Use borough delete-all.`);
+    }
     await removeAll(write, deletions).finally(changed).catch((error) => {
       if (!hasStatus(error, 412) && !isProblem(error, "document-not-found")) throw error;
       throw new Error("The deletion has stopped, because an item has changed. Close this dialog and look again.", { cause: error });

@@ -4,7 +4,7 @@ import { ApiError, fetchText, isProblem, post, query } from "./api.js";
 import { items, members } from "./json.js";
 
 /** A transaction's limit. */
-const OPERATIONS_MAX = 1000;
+export const OPERATIONS_MAX = 1000;
 const TOO_LARGE = ["too-large", "cascade-too-large", "write-too-costly"];
 const LISTED_MAX = 20 * OPERATIONS_MAX;
 

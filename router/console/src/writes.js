@@ -32,18 +32,21 @@ export function writer(name) {
     attempts ??= new Map(JSON.parse((name && sessionStorage.getItem(name)) ?? "[]"));
     const [content, byFilter] = [JSON.stringify(request), BY_FILTER.test(request.path)];
     const earlier = attempts.get(content);
-    if (name && earlier && (byFilter || UNPROTECTED.test(request.path) || Date.now() - earlier.at > KEY_LIFE_MS)) {
+    // A later write may have undone the attempt, whose key would then report a success without writing.
+    const isOutdated = Boolean(name && earlier && earlier.at < Number(sessionStorage.getItem("written")));
+    if (name && earlier && (isOutdated || byFilter || UNPROTECTED.test(request.path) || Date.now() - earlier.at > KEY_LIFE_MS)) {
       await confirmRisk("If you send it again, it may be applied twice.");
     } else if (name && !earlier && attempts.values().some(({ warned }) => !warned)) {
       await confirmRisk("This one is different, so both may be applied. To settle the earlier one, send it again unchanged.");
       for (const attempt of attempts.values()) attempt.warned = true;
     }
-    const { key, at } = earlier ?? { key: `borough-random-${randomId()}`, at: Date.now() };
+    const { key, at } = (!isOutdated && earlier) || { key: `borough-random-${randomId()}`, at: Date.now() };
     attempts.set(content, { key, at });
     store();
     try {
       const result = await send(byFilter ? request : { ...request, headers: { "idempotency-key": key, ...request.headers } });
       attempts.delete(content);
+      sessionStorage.setItem("written", String(Date.now()));
       return result;
     } catch (error) {
       // A write by filter can fail halfway.

@@ -10,7 +10,7 @@ const cluster = setUp({});
 async function searchLarge(t, name, search) {
   await cluster.call("PUT", `/admin/v1/collections/${name}`, {});
   for (let n = 0; n < 12; n++) {
-    await cluster.call("PUT", `/v1/${name}/p${n}`, { city: n % 4 ? "Oslo" : "Rome", price: 3 * n, text: "x".repeat(1_000_000) });
+    await cluster.call("PUT", `/v1/${name}/p${n}`, { city: n % 4 ? "Oslo" : "Rome", price: 3 * n, "dc:year": n, text: "x".repeat(1_000_000) });
   }
   return visit(t, cluster, { hash: `#documents?${new URLSearchParams({ collection: name, fields: "price", ...search })}` });
 }
@@ -25,6 +25,12 @@ test("the suggested index for a numeric sort gives results", async (t) => {
   await user.sees("3 documents");
   assert.deepEqual(await user.top.getByRole("cell").allTextContents(), ["p8", "24", "p4", "12", "p0", "0"]);
   assert.equal(await user.top.getByRole("alert").count(), 0);
+});
+
+test("a suggested field may have a colon in its name", async (t) => {
+  const user = await searchLarge(t, "books", { orderBy: "dc:year desc" });
+  for (const button of ["Create index…", "Create index"]) await user.press(button);
+  await user.seesRow(/p11 33/);
 });
 
 test("each branch of an OR gets its index", async (t) => {

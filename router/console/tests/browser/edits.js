@@ -328,8 +328,21 @@ test("a deletion of all items spares one that has changed, and takes several tra
   await user.press("Delete items");
   await user.sees("an item has changed");
   assert.equal((await read("/v1/lines/a/1001")).by, "other");
+  const reference = "/admin/v1/collections/lines/references/parent";
+  await cluster.call("PUT", reference, { field: "parent", to: "lines", onDelete: "cascade" });
   for (const button of ["Close", "Delete all items…", "Delete items"]) await user.press(button);
-  await user.sees(/Deleted 1.?100 items/);
+  await user.sees("Use borough delete-all");
+  await cluster.call("DELETE", reference);
+  await loseResponse(user, /:transact/);
+  for (const button of ["Close", "Delete all items…", "Delete items"]) await user.press(button);
+  await user.sees("may or may not have been applied");
+  await user.press("Delete items");
+  await user.sees("This deletes 100 items");
+  await loseResponse(user, /:transact/);
+  await user.press("Delete items");
+  await user.sees("may or may not have been applied");
+  await user.press("Delete items");
+  await user.sees("Deleted 100 items");
   assert.deepEqual((await read("/v1/lines/a")).items, []);
 });
 
@@ -352,6 +365,21 @@ test("a stale dialog does not delete a collection that has replaced the one show
   await user.submit({ "Type reborn to confirm": "reborn" }, "Delete collection");
   await user.sees("has changed since it was read");
   await cluster.call("GET", path);
+});
+
+test("an old attempt's key does not stand in for a creation after a deletion", async (t) => {
+  const user = await browse(t, "remade");
+  await user.press("New document");
+  await loseResponse(user, /:batchWrite/);
+  await user.submit({ Id: "n1", Document: DRAFT }, "Create");
+  await user.sees("may or may not have been applied");
+  for (const button of ["Close", "Discard", "Search", "n1", "Delete…", "Delete"]) await user.press(button);
+  await user.sees("Document deleted");
+  await user.press("New document");
+  await user.submit({ Id: "n1", Document: DRAFT }, "Create");
+  await user.press("Send anyway");
+  await user.sees("Document created");
+  assert.equal((await read("/v1/remade/n1")).by, "my draft");
 });
 
 test("a refused write can be repeated once its cause is gone", async (t) => {

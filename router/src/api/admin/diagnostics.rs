@@ -17,6 +17,7 @@ use http::StatusCode;
 use tokio::time::{Instant, timeout_at};
 
 use crate::api::call::Call;
+use crate::api::query::advice::why_blocked;
 use crate::http::answer::json_value;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
@@ -95,10 +96,19 @@ pub async fn query_shapes(call: &Call<'_>) -> Result<Response, Refusal> {
     replies.into_values().rev().chain([own.unreported.copy(now)]).for_each(|costs| all.merge(&costs, now));
     let (map, mut items) = (call.app.forwarder.watch().map(), all.into_list());
     for item in &mut items {
-        let indexes = map.collection(&item.collection).into_iter().flat_map(|info| map.indexes_of(info.id));
-        // Somebody has followed the advice since the last request.
-        if indexes.map(|index| Some(&index.name)).any(|name| name == item.suggested_name.as_ref()) {
-            (item.advice, item.suggested_index, item.suggested_name, item.caveat) = Default::default();
+        let Some(info) = map.collection(&item.collection) else { continue };
+        for index in map.indexes_of(info.id) {
+            // Somebody has followed the advice since the last request.
+            if Some(&index.name) == item.suggested_name.as_ref() {
+                (item.advice, item.suggested_index, item.suggested_name, item.caveat) = Default::default();
+            }
+            let names_it = |advice: &&mut String| advice.contains(&format!("index {} ", index.name));
+            if index.state() != wire::IndexState::Ready
+                && let Some(advice) = item.advice.as_mut().filter(names_it)
+                && let Some(reason) = why_blocked(call, index.operation).await
+            {
+                *advice = format!("{advice}, but its build cannot finish: {reason}");
+            }
         }
     }
     Ok(json_value(StatusCode::OK, &QueryShapes { items, unreachable }))

@@ -65,7 +65,21 @@ fn advice_deadline(call: &Call<'_>) -> Instant {
 async fn blocked_build(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Option<String> {
     let map = call.app.forwarder.watch().map();
     let index = map.indexes_of(info.id).find(|index| index.name == name)?;
-    let operation = index.operation;
+    let reason = why_blocked(call, index.operation).await?;
+    let start = format!("the build of index {name} cannot finish");
+    let Some(ids) = call.caller.readable_ids(&info.name) else {
+        return Some(format!("{start}: {reason}; see /admin/v1/operations/{}", index.operation));
+    };
+    let mut reader = Reader { deadline: advice_deadline(call), ..reader(call, &map) };
+    let objection = reader.census(index, Some(ids.first()?)).await.objection();
+    // A type that suits only this caller's documents would block the build on the others.
+    let objection = objection.filter(|own| reason.starts_with(own));
+    let reason = objection.as_deref().unwrap_or("some documents do not fit its definition");
+    Some(format!("{start}: {reason}; tell an administrator"))
+}
+
+/// Why the build with this operation cannot finish, if documents block it.
+pub async fn why_blocked(call: &Call<'_>, operation: u64) -> Option<String> {
     let ask = async || {
         let reply = call.app.cluster.operate(Request::Get(operation), advice_deadline(call)).await.ok()?;
         let waits = serde_json::from_str::<OperationStatus>(&reply.json).ok()?.waits?;
@@ -74,13 +88,7 @@ async fn blocked_build(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Op
     // Clients retry this error, so the meta leader is asked only once a second.
     let key = (operation, seconds());
     let reason = call.app.blocked_builds.get_or_insert_async(&key, async { Ok::<_, ()>(ask().await) });
-    let mut reason = tokio::time::timeout_at(advice_deadline(call), reason).await.ok()?.ok()??;
-    if let Some(ids) = call.caller.readable_ids(&info.name) {
-        let mut reader = Reader { deadline: advice_deadline(call), ..reader(call, &map) };
-        let objection = reader.census(index, Some(ids.first()?)).await.objection();
-        reason = objection.unwrap_or_else(|| "some documents do not fit its definition".to_owned());
-    }
-    Some(format!("the build of index {name} cannot finish: {reason}; see /admin/v1/operations/{operation}"))
+    tokio::time::timeout_at(advice_deadline(call), reason).await.ok()?.ok()?
 }
 
 fn seconds() -> u64 {
@@ -97,14 +105,26 @@ pub async fn record(call: &Call<'_>, mut shape: QueryShape, selection: &Selectio
     let took = call.arrived.elapsed();
     shape.rows_read = rows_read;
     if let Some((advice, guess)) = shape.advice.as_mut().zip(selection.suggestion.as_deref()) {
-        let key = (guess.to_string(), seconds() / SAMPLE_SECONDS);
-        let sampled = async { correct(call, guess).await.ok_or(()) };
-        let corrected = call.app.suggestions.get_or_insert_async(&key, sampled);
-        let corrected = tokio::time::timeout_at(advice_deadline(call), corrected).await.ok();
-        let corrected = corrected.and_then(Result::ok).unwrap_or_else(|| guess.clone());
-        *advice = advice.replace(&key.0, &corrected.to_string());
+        let corrected = sampled(call, guess).await;
+        *advice = advice.replace(&guess.to_string(), &corrected.to_string());
         (shape.suggested_index, shape.suggested_name) = corrected.definition();
         shape.caveat = corrected.caveat();
     }
     call.app.log.note_shape(call.head, shape, took);
+}
+
+/// [`correct`] for the statistics. If the caller's documents show no types, those of an earlier sample count.
+async fn sampled(call: &Call<'_>, guess: &Suggestion) -> Suggestion {
+    let (samples, text) = (&call.app.suggestions, guess.to_string());
+    let partition = call.caller.readable_ids(&guess.collection).and_then(|_| guess.partition.clone());
+    let (key, latest) = ((text.clone(), partition, seconds() / SAMPLE_SECONDS), (text, None, 0));
+    let sample = samples.get_or_insert_async(&key, async { correct(call, guess).await.ok_or(()) });
+    match tokio::time::timeout_at(advice_deadline(call), sample).await {
+        Ok(Ok(corrected)) if corrected.types != Types::Guessed => {
+            samples.insert(latest, corrected.clone());
+            corrected
+        }
+        Ok(Ok(corrected)) => samples.get(&latest).unwrap_or(corrected),
+        Ok(Err(())) | Err(_) => samples.get(&latest).unwrap_or_else(|| guess.clone()),
+    }
 }

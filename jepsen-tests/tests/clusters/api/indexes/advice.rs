@@ -115,6 +115,10 @@ async fn blocked(http: &Http) -> Result<()> {
         Ok(())
     })
     .await?;
+    let scan = json!({"filter": r#"city = "Rome""#, "orderBy": "price", "scan": true});
+    http.post("/v1/houses:query", &scan).expect(200).await?;
+    let listed = borough(http, "cluster queries", "", 0).await?.out;
+    ensure!(listed.contains(OFFER), "{listed}");
     let suggested = refusal(http, "houses", &json!({"filter": "price > 990"})).await?;
     check_eq!(json!(suggested.suggested_index)["fields"][0]["type"], json!("number"));
     let branches = json!({"filter": r#"(city = "Rome" AND price = "7") OR id = "3""#});
@@ -147,12 +151,15 @@ async fn rights(http: &Http) -> Result<()> {
     http.create_collection("bills", &json!({"sortKey": true})).await?;
     let reference = json!({"field": "flat", "to": "flats"});
     http.put("/admin/v1/collections/bills/references/flat", &reference).expect(202).await?;
-    http.put("/v1/bills/b/1", &json!({"total": 1})).expect(201).await?;
+    for (key, total) in [("b/1", json!(1)), ("b/2", json!(2)), ("c/1", json!(true))] {
+        http.put(&format!("/v1/bills/{key}"), &json!({"total": total})).expect(201).await?;
+    }
     let token = async |options: &str| {
         anyhow::Ok(borough(http, &format!("token create {options}"), "", 0).await?.out.trim().to_owned())
     };
     let tenant = token("tenant --right read --partition a").await?;
     let owner = token("owner --right read --partition b").await?;
+    let stray = token("stray --right read --partition c").await?;
     let writer = token("writer --right write --collection bills").await?;
     let reader = token("reader --right read").await?;
     let admin = token("admin --right admin").await?;
@@ -174,9 +181,27 @@ async fn rights(http: &Http) -> Result<()> {
     }
 
     let send = |token: &str| format!("Bearer {token}");
+    for (token, id) in [(&tenant, "a"), (&owner, "b"), (&tenant, "a")] {
+        let scan = json!({"orderBy": "total", "scan": true});
+        http.post(&format!("/v1/bills/{id}:query"), &scan)
+            .header("authorization", &send(token))
+            .expect(200)
+            .await?;
+    }
+    let listed = http
+        .get("/admin/v1/query-shapes")
+        .header("authorization", &send(&admin))
+        .expect(200)
+        .await?
+        .json()?;
+    let mut shapes =
+        listed["items"].as_array().into_iter().flatten().filter(|one| one["collection"] == "bills");
+    ensure!(shapes.any(|one| one["suggestedIndex"]["fields"][0]["type"] == "number"), "{listed}");
+
     let index = json!({"scope": "partition", "fields": [{"field": "total"}]});
     http.put(&index_path("bills"), &index).header("authorization", &send(&admin)).expect(202).await?;
-    for (token, id, reason) in [(&tenant, "a", "some documents do not fit"), (&owner, "b", "the type number")]
+    for (token, id, reason) in
+        [(&tenant, "a", "do not fit"), (&owner, "b", "type number"), (&stray, "c", "do not fit")]
     {
         until(HEAL_LIMIT, "the reason why the build is blocked", || async {
             let call =
