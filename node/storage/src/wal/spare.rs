@@ -119,11 +119,12 @@ impl Spares {
             if bytes / batches.max(1) >= LARGE_BATCH_BYTES { Blocks::Allocated } else { Blocks::Written };
     }
 
-    /// Requests a file for the next rotation unless one is available. No other file may use `number`.
+    /// Requests a paced file for the next rotation unless one is available. No other file may use `number`.
     pub fn preallocate(&mut self, number: u64) {
         if let Some(allocator) =
             self.allocator.as_ref().filter(|_| self.recycled.is_empty() && !self.requested)
         {
+            allocator.is_paced.store(true, Relaxed);
             self.requested = allocator.request.try_send((number, self.blocks)).is_ok();
         }
     }
@@ -278,6 +279,22 @@ mod tests {
         assert_eq!(std::fs::read(allocator.wait(Duration::ZERO).unwrap().path).unwrap(), vec![0; 1 << 20]);
         assert!(is_paced());
         assert!(allocator.wait(Duration::ZERO).is_err() && !is_paced());
+    }
+
+    #[test]
+    fn a_file_that_is_requested_ahead_is_paced() {
+        let ((request, _requests), (_made, ready)) = (bounded(1), bounded(1));
+        let is_paced = Arc::new(AtomicBool::new(false));
+        let mut spares = Spares {
+            dir: PathBuf::new(),
+            bytes: 1 << 20,
+            recycled: Vec::new(),
+            allocator: Some(Allocator { request, ready, is_paced: Arc::clone(&is_paced) }),
+            requested: false,
+            blocks: Blocks::default(),
+        };
+        spares.preallocate(2);
+        assert!(spares.requested && is_paced.load(Relaxed));
     }
 
     #[test]

@@ -10,6 +10,7 @@ mod compact;
 mod copy;
 mod ingest;
 mod purge;
+mod write_behind;
 
 use std::fmt;
 use std::ops::{Bound, ControlFlow};
@@ -265,12 +266,12 @@ impl Tree {
     /// [`Space::flush`], without restoring lost files.
     pub fn write_memtable(&self) -> Result<(), StoreError> {
         let (_flushing, mut bytes) = (self.flushing.lock(), 0);
-        let written = self.write("flush", |Open { tree, .. }| {
+        let written = self.write("flush", |open @ Open { tree, .. }| {
             let writing = self.writing.lock();
             bytes = self.active_bytes.swap(0, Relaxed);
             tree.rotate_memtable();
             drop(writing);
-            Ok(tree.flush(&tree.get_flush_lock(), NEWEST)?)
+            open.writing_behind(|| Ok(tree.flush(&tree.get_flush_lock(), NEWEST)?))
         });
         self.pool.held_bytes.fetch_sub(bytes, Relaxed);
         if written?.is_some() {

@@ -305,7 +305,7 @@ impl Tree {
             return Err(error);
         }
         let first_new = self.read("compact", |open| Ok(open.tree.next_table_id()))?;
-        self.read("compact", |open| work(&open.tree)).map_err(|error| {
+        self.read("compact", |open| open.writing_behind(|| work(&open.tree))).map_err(|error| {
             if let Some(dropped) = dropped() {
                 dropped
             } else if self.note_damage(&error) || (is_abandoned(&error) && self.remove_unlisted(first_new)) {
