@@ -293,6 +293,9 @@ impl Shard {
         })
         .await;
         let page = scanning??;
+        if page.more {
+            self.machine.scans.note_job();
+        }
         let newest_deadline = page.newest_deadline;
         Ok((page, newest_deadline))
     }

@@ -87,14 +87,14 @@ fn start(cli: Cli) -> Result<(), Failure> {
     if !processors.is_empty() {
         scheduling::stay_on(&processors).map_err(anyhow::Error::msg)?;
     }
-    if batch && let Err(why) = scheduling::batch() {
+    if batch && let Err(why) = borough_node::base::scheduling::batch() {
         tracing::warn!(%why, "cannot enable batch scheduling; using the default policy");
     }
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     if threads > 0 {
         runtime.worker_threads(threads);
     }
-    let runtime = runtime.enable_all().build();
+    let runtime = runtime.on_thread_park(borough_node::base::scheduling::follow).enable_all().build();
     let runtime = runtime.map_err(|error| anyhow::Error::new(error).context("cannot start the runtime"))?;
     let done = runtime.block_on(async {
         let _handlers = if handles_signals { None } else { Some(pid1::exit_on_signal()?) };

@@ -35,7 +35,8 @@ pub async fn run(node: Arc<Node>) {
         check_disk(&node);
         let (led, budget) = (to_sweep(&node).await, KeyBytesBudget::of(&node));
         let limits = sweep_limits(&node.admission);
-        sweep(led, &node.map.get(), limits, |it| budget.limits(&it.header(), it.limit_factor())).await;
+        let pacer = node.admission.gives_way().then_some(&*node.admission.pacer);
+        sweep(led, &node.map.get(), limits, pacer, |it| budget.limits(&it.header(), it.limit_factor())).await;
         node.admission.pacer.learn();
         node.disk
             .trend

@@ -51,7 +51,10 @@ pub fn spawn<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Jo
             result
         });
     }
-    tokio::task::spawn_blocking(work)
+    tokio::task::spawn_blocking(|| {
+        super::scheduling::follow();
+        work()
+    })
 }
 
 pub(crate) struct AnyResult(Box<dyn Any + Send>);

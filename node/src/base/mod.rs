@@ -13,3 +13,4 @@ pub(crate) mod opening;
 pub(crate) mod pace;
 pub(crate) mod pause;
 pub(crate) mod registry;
+pub mod scheduling;

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 use self::latency::{Latency, Verdict};
 pub(crate) use self::step::StepSize;
 use crate::base::pause::Pause;
+use crate::base::scheduling;
 
 /// How often the share is adjusted during background work.
 const WINDOW: Duration = Duration::from_millis(100);
@@ -47,7 +48,7 @@ const SHORT_STEP: Duration = Duration::from_millis(5);
 /// A step in a shard's log at the full share, unless writes are known to take longer.
 const LOG_STEP_MIN: Duration = Duration::from_millis(1);
 /// The idle time after a step is at most this many times the step's own.
-const IDLE_TIMES_MAX: f64 = 4.0;
+pub(crate) const IDLE_TIMES_MAX: f64 = 4.0;
 /// Followers apply a step, and engines write it, after the leader has replied.
 pub(crate) const IDLE_MIN: Duration = Duration::from_millis(3);
 /// A longer step has waited for something other than the node's load.
@@ -81,6 +82,8 @@ struct State {
     low_from: Instant,
     /// Until when more requests are expected.
     requests_until: Instant,
+    /// Since the last call of [`Pacer::learn`].
+    requests: u64,
 }
 
 /// How much room requests leave for background work.
@@ -115,6 +118,7 @@ impl Pacer {
             window_from: now,
             low_from: now,
             requests_until: now,
+            requests: 0,
         };
         Self {
             bytes_per_second: bytes_per_second.max(1) as f64,
@@ -141,7 +145,9 @@ impl Pacer {
 
     /// Returns whether the node has requests.
     fn collect(&self, state: &mut State) -> bool {
-        if self.latencies().map(Latency::collect).contains(&true) {
+        let requests: u64 = self.latencies().into_iter().map(Latency::collect).sum();
+        state.requests += requests;
+        if requests > 0 {
             state.requests_until = Instant::now() + EXPECTED_FOR;
         }
         Instant::now() < state.requests_until
@@ -151,6 +157,7 @@ impl Pacer {
     pub(crate) fn learn(&self) {
         let mut state = self.state.lock();
         self.collect(&mut state);
+        scheduling::tick(std::mem::take(&mut state.requests));
         if Instant::now() >= state.rest_from {
             state.share = 1.0;
             self.latencies().into_iter().for_each(Latency::learn);
@@ -188,6 +195,9 @@ impl Pacer {
     fn note_work_until(&self, until: Instant) -> Allowance {
         let (mut state, now) = (self.state.lock(), Instant::now());
         let has_requests = self.collect(&mut state);
+        if has_requests {
+            scheduling::note_job();
+        }
         if now >= state.rest_from {
             // Earlier requests say nothing about this work.
             (state.window_from, state.low_from) = (now, now);

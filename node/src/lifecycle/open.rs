@@ -104,6 +104,11 @@ pub(super) async fn recover(
     registry.record_format(&dir, stored.wire().format)?;
     crash::reached("format-marked");
     let mut options = Options::from(&config.log);
+    options.sync = Arc::new(|segment| {
+        // Only here does the log's thread run code of the node.
+        crate::base::scheduling::follow();
+        segment.sync_data()
+    });
     options.driver = environment.log;
     options.keeper = Some(Arc::clone(dir.keeper()));
     options.on_fatal = environment.on_fatal.unwrap_or(options.on_fatal);

@@ -306,7 +306,7 @@ async fn complete(
 }
 
 fn chunk_steps(scans: &Scans) -> u64 {
-    if scans.has_company() { SHORT_CHUNK_STEPS } else { CHUNK_STEPS }
+    if scans.note_job() { SHORT_CHUNK_STEPS } else { CHUNK_STEPS }
 }
 
 /// Runs one turn of a merge that reads only documents, and returns whether it is complete.

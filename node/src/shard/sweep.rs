@@ -29,6 +29,7 @@ use super::apply_view::cached;
 use super::{Shard, ShardMachine, stamp};
 use crate::base::cache::Cache;
 use crate::base::clock::{self, now_ms};
+use crate::base::pace::Pacer;
 use crate::raft::proposal;
 
 /// How long a round repeats sweeps. The rest of the second is left to requests.
@@ -43,17 +44,18 @@ const BEHIND_SHARDS_MAX: usize = 8;
 const REMOVED_PER_SHRINK: u64 = 4;
 
 /// Sweeps each of `shards`, and then in turns those that have more to remove, for a bounded time.
-/// `keys` gives each shard's limits on idempotency records.
-pub async fn sweep(
+/// `keys` gives each shard's limits on idempotency records. The `pacer` slows the repeats, unless a shard is behind.
+pub(crate) async fn sweep(
     shards: Vec<Shard>,
     map: &ClusterMap,
     limits: SweepLimits,
+    pacer: Option<&Pacer>,
     keys: impl Fn(&ShardMachine) -> KeyLimits,
 ) {
     let round = SweepRound::new(map, limits, shards.len());
     let mut sweeps = Vec::new();
     for shard in &shards {
-        sweeps.push(round.sweep_shard(shard, &keys));
+        sweeps.push(round.sweep_shard(shard, pacer, &keys));
     }
     futures::future::join_all(sweeps).await;
 }
@@ -141,7 +143,12 @@ impl<'a> SweepRound<'a> {
     }
 
     /// Sweeps `shard` once, however late its turn comes, and then again while the round has time.
-    async fn sweep_shard(&self, shard: &Shard, keys: &impl Fn(&ShardMachine) -> KeyLimits) {
+    async fn sweep_shard(
+        &self,
+        shard: &Shard,
+        pacer: Option<&Pacer>,
+        keys: &impl Fn(&ShardMachine) -> KeyLimits,
+    ) {
         let mut is_first = true;
         loop {
             let priority = shard.sweep_priority();
@@ -153,15 +160,18 @@ impl<'a> SweepRound<'a> {
             if !is_first && !self.may_repeat(priority) {
                 return;
             }
-            let key_limits = keys(&shard.machine);
+            let (key_limits, started) = (keys(&shard.machine), Instant::now());
             let next = shard.sweep_once(self, key_limits).await;
-            if is_first {
-                is_first = false;
+            let is_first_sweep = std::mem::take(&mut is_first);
+            if is_first_sweep {
                 let left = self.first_sweeps_left.fetch_sub(1, Ordering::Relaxed);
                 assert!(left > 0, "{} was not counted in its round of sweeps", shard.group.group);
             }
             if next == AfterSweep::Stop {
                 return;
+            }
+            if let Some(pacer) = pacer.filter(|_| priority == SweepPriority::Normal && !is_first_sweep) {
+                pacer.idle_after(started).await;
             }
         }
     }
@@ -350,7 +360,7 @@ mod tests {
     }
 
     async fn sweep_alike(shards: Vec<Shard>, map: &ClusterMap, limits: SweepLimits) {
-        sweep(shards, map, limits, |_| limits.keys(None)).await;
+        sweep(shards, map, limits, None, |_| limits.keys(None)).await;
     }
 
     /// Until a shard has closed a collection, a leader with an old map can still write to it.

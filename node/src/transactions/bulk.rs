@@ -13,6 +13,7 @@ use borough_proto::wire::{self, Fault, FaultCode, Outcome};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Entry, Host, Leader, coordinator};
+use crate::base::pace::IDLE_TIMES_MAX;
 use crate::shard::Shard;
 use crate::shard::throttle::STEP_PERMITS;
 
@@ -31,7 +32,7 @@ const COST_MAX: Duration = Duration::from_millis(100);
 const ENTRIES_MAX: usize = 8;
 /// The fewest documents to which a write by filter is shortened. Each entry stores an idempotency record.
 const OPERATIONS_MIN: usize = 24;
-/// The longest rest after an entry that exceeds a step and cannot be divided.
+/// The longest rest after a bulk write.
 const REST_MAX: Duration = Duration::from_millis(50);
 
 fn has_time(deadline: Instant) -> bool {
@@ -107,10 +108,13 @@ pub(crate) async fn write(
         drop(turn);
         return writing.await;
     };
-    if steps > entries as f64 {
-        // The requests that have queued up behind it catch up.
-        let entry = cost.min(started.elapsed()) / entries as u32;
-        sleep(entry.div_f64(share).min(REST_MAX).min(wait)).await;
+    // The requests that have queued up behind it catch up, and get more time while they suffer.
+    let entry =
+        if steps > entries as f64 { cost.min(started.elapsed()) / entries as u32 } else { Duration::ZERO };
+    let idle = cost.min(started.elapsed()).mul_f64((share.recip() - 1.0).min(IDLE_TIMES_MAX));
+    let rest = entry.div_f64(share).max(idle).min(REST_MAX).min(wait);
+    if !rest.is_zero() {
+        sleep(rest).await;
     }
     written
 }

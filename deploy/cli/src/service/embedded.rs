@@ -147,6 +147,7 @@ fn runtime(threads: usize) -> anyhow::Result<Runtime> {
     if threads > 0 {
         builder.worker_threads(threads);
     }
+    builder.on_thread_park(borough_node::base::scheduling::follow);
     builder.thread_name("router").enable_all().build().context("cannot start the router's threads")
 }
 

@@ -63,6 +63,15 @@ impl Scans {
         }
     }
 
+    /// [`Self::has_company`], asked by a long job.
+    pub fn note_job(&self) -> bool {
+        let has_company = self.has_company();
+        if has_company {
+            crate::base::scheduling::note_job();
+        }
+        has_company
+    }
+
     /// Whether other requests are likely to arrive.
     pub fn has_company(&self) -> bool {
         let (now, mut until) = (Instant::now(), self.expected_until.lock());

@@ -111,14 +111,14 @@ impl Latency {
         }
     }
 
-    /// Adds the requests since the last call to the recent ones. Returns whether there was any.
-    pub(super) fn collect(&self) -> bool {
+    /// Adds the requests since the last call to the recent ones. Returns their number.
+    pub(super) fn collect(&self) -> u64 {
         let mut history = self.history.lock();
-        let mut found = false;
+        let mut found = 0;
         for (recent, count) in history.recent.counts.iter_mut().zip(&self.counts) {
             let count = count.swap(0, Relaxed);
             *recent += count as f64;
-            found |= count > 0;
+            found += count;
         }
         history.recent.micros += self.micros.swap(0, Relaxed) as f64;
         found
@@ -189,7 +189,7 @@ mod tests {
 
     fn note(latency: &Latency, count: u32, millis: u64) {
         (0..count).for_each(|_| latency.note(Duration::from_millis(millis)));
-        assert_eq!(latency.collect(), count > 0);
+        assert_eq!(latency.collect(), u64::from(count));
     }
 
     fn judge(latency: &Latency, count: u32, millis: u64) -> Verdict {

@@ -78,6 +78,21 @@ async fn a_write_by_filter_ends_early_only_beside_requests() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_job_rests_between_small_batches_only_while_requests_suffer() {
+    let (alone, leader) = start().await;
+    let time_of_batch = async || {
+        answer_request(&alone);
+        let (started, pair) = (Instant::now(), ["a", "b"].map(|id| unit(vec![put(id, "{}")])));
+        Box::pin(write(&leader, command(0, pair.into()), started + LONG)).await.unwrap();
+        started.elapsed()
+    };
+    let usual = time_of_batch().await;
+    crate::base::pace::tests::make_writes_suffer(&alone.node.admission.pacer).await;
+    assert!(time_of_batch().await > usual);
+    alone.end().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_very_costly_batch_is_not_divided() {
     let (alone, leader) = start().await;
     alone.write(1, vec![put("large", &format!(r#"{{"text":"{}"}}"#, "x".repeat(1_000_000)))]).await;

@@ -27,7 +27,7 @@ async fn a_shard_settles_once_what_had_expired_or_was_deleted_is_swept() {
         let why = work.settle_led_shards(&alone.node, &map, 1050).await.unwrap_err();
         assert!(why.starts_with(waits) && work.report.settled.is_empty(), "{why}");
         let limits = SweepLimits::new(1 << 20);
-        sweep(vec![alone.shard.clone()], &map, limits, |_| limits.keys(None)).await;
+        sweep(vec![alone.shard.clone()], &map, limits, None, |_| limits.keys(None)).await;
         assert_eq!(work.settle_led_shards(&alone.node, &map, 1050).await, Ok(()));
         assert_eq!(work.report.settled, [0]);
     }
