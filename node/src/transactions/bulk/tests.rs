@@ -87,6 +87,7 @@ async fn a_job_rests_between_small_batches_only_while_requests_suffer() {
         started.elapsed()
     };
     let usual = time_of_batch().await;
+    sleep(LONG).await;
     crate::base::pace::tests::make_writes_suffer(&alone.node.admission.pacer).await;
     assert!(time_of_batch().await > usual);
     alone.end().await;
