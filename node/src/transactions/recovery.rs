@@ -43,9 +43,14 @@ pub(super) async fn resolve(host: &impl Host, resolutions: &[Resolution]) -> Vec
         host.machine().locks.finished.lock().extend(&finished);
     }
     planted::delay_resolves().await;
+    // Tests crash a transaction's own coordinator, and not the redelivery of an earlier commit.
+    let may_crash = cfg!(feature = "crash-points")
+        && finished.iter().any(|txn| host.machine().locks.running.lock().contains(txn));
     let calls = by_shard.into_iter().map(|(shard, units)| async move {
         let result = send_in_batches(host, shard, &units).await;
-        crash::reached("one-resolved");
+        if may_crash {
+            crash::reached("one-resolved");
+        }
         (shard, result)
     });
     let mut replies = Vec::new();
