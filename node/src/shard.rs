@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use borough_node_storage::store::{Space, StoreError};
 use borough_proto::{ClusterMap, wire};
+use borough_state::index::{ClaimRow, document_or_claim};
 use borough_state::reshard::Phase;
 use borough_state::txn::Table;
 use borough_state::{Visibility, stored_key};
@@ -210,7 +211,16 @@ impl Shard {
                 let loaded = self.machine.cache.loads.run(move || space.space.get(&stored)).await;
                 Ok::<_, ShardReadError>(loaded??)
             };
-            let record = self.machine.cache.get_or_load(instance, stored.clone(), load).await?;
+            let mut record = self.machine.cache.get_or_load(instance, stored.clone(), load).await?;
+            if record.0.is_none() && self.machine.indexes.load().claim_row_key(key).is_some() {
+                let (machine, space, stored) =
+                    (Arc::clone(&self.machine), Arc::clone(&space), stored.clone());
+                let loading = crate::base::blocking::run(move || {
+                    let _no_batches = machine.rows.read();
+                    document_or_claim(&space.space, &stored)
+                });
+                record = (loading.await??, false);
+            }
             found.add(&stored, record)?;
             if found.bytes > bytes_max {
                 break;
@@ -238,8 +248,23 @@ impl Shard {
         let instance = space.space.instance();
         for key in keys {
             let stored = stored_key(key);
-            let load = || space.space.get(&stored);
-            let record = self.machine.cache.get_or_load_now(instance, stored.clone(), load)?;
+            let get = |key: &Bytes| {
+                self.machine.cache.get_or_load_now(instance, key.clone(), || space.space.get(key))
+            };
+            let mut record = get(&stored)?;
+            if matches!(record, Some((None, _)))
+                && let Some(row) = self.machine.indexes.load().claim_row_key(key)
+            {
+                // A batch between the two lookups could hide a claim that changes hands.
+                let Some(_no_batches) = self.machine.rows.try_read() else { return Ok(ReadNow::Waits) };
+                record = match get(&row)? {
+                    Some((Some(value), is_hit)) if get(&stored)?.is_some_and(|(own, _)| own.is_none()) => {
+                        Some((Some(ClaimRow::decode(&row, &value)?.claim_record()), is_hit))
+                    }
+                    Some((None, _)) => get(&stored)?,
+                    Some((Some(_), _)) | None => None,
+                };
+            }
             let Some(record) = record else { return Ok(ReadNow::Waits) };
             found.add(&stored, record)?;
             if found.bytes > bytes_max {

@@ -17,7 +17,7 @@ use borough_node_storage::fault::defect::{self, Defect};
 use borough_node_storage::store::snapshot::{Instance, VersionedSpace};
 use borough_node_storage::store::{Batch, KeyRange, Scan, StoreError, Visited, Visitor};
 use borough_state::View;
-use borough_state::index::{Tallies, collection_of, is_row};
+use borough_state::index::{Tallies, collection_of, is_claim_row, is_row};
 use bytes::{Buf as _, Bytes};
 use parking_lot::Mutex;
 
@@ -40,9 +40,13 @@ pub(super) struct RowCache {
     global: Mutex<BTreeSet<u32>>,
 }
 
-/// The key in the cache of the entry under `prefix`. It is never that of a document or claim.
+/// The key in the cache of the entry under `prefix`. It is never that of a document, claim or claim row.
 fn entry_key(prefix: &[u8]) -> Cow<'_, [u8]> {
-    if is_row(prefix) { Cow::Borrowed(prefix) } else { Cow::Owned([&[0][..], prefix].concat()) }
+    if is_row(prefix) && !is_claim_row(prefix) {
+        Cow::Borrowed(prefix)
+    } else {
+        Cow::Owned([&[0][..], prefix].concat())
+    }
 }
 
 impl RowCache {

@@ -34,7 +34,7 @@ use self::refusal::Stop;
 use crate::changes::Rules;
 use crate::dedup::KeyUse;
 use crate::dedup::sessions::Lookup;
-use crate::index::Indexes;
+use crate::index::{Indexes, is_claim_row};
 use crate::reshard::Phase;
 use crate::subscriptions::{Queues, Windows};
 use crate::txn::{self, Event};
@@ -110,7 +110,7 @@ pub struct Applied {
     pub batch: Batch,
     /// The shard's header after the batch (which contains it).
     pub header: Header,
-    /// The documents that were written or removed, with their new records, for the cache (I7).
+    /// The documents and claim rows that were written or removed, with their new records, for the cache (I7).
     pub touched: Vec<(Bytes, Option<Bytes>)>,
     /// What sweeps removed.
     pub swept: Swept,
@@ -270,8 +270,8 @@ impl<V: View + ?Sized> Apply<'_, V> {
         // The header is always written: whether it changed depends on how entries were grouped, and the bytes must not (I5).
         overlay.put(Bytes::from_static(&keys::HEADER), header.encode_to_vec().into());
         let changes = overlay.into_changes();
-        let touched =
-            changes.iter().filter(|(key, _)| key.first() == Some(&keys::DOCUMENT)).cloned().collect();
+        let is_cached = |key: &[u8]| key.first() == Some(&keys::DOCUMENT) || is_claim_row(key);
+        let touched = changes.iter().filter(|(key, _)| is_cached(key)).cloned().collect();
         let BatchState { swept, expired, bodies_dropped, recorded, events, .. } = batch;
         let memory = Memory { shard: Some(shard), bodies_dropped, expired, recorded };
         Applied { batch: Batch { changes }, header, touched, swept, events, memory }
@@ -360,6 +360,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             return Ok(txn::blocked(unit));
         }
         let before = self.begin_unit();
+        self.unit.is_plain = true;
         let ops = self.run(unit)?;
         let succeeded = ops.iter().all(wire::OpReply::succeeded);
         let needs_claims = succeeded && !self.claim_gained()?;

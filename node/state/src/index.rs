@@ -2,6 +2,7 @@
 
 pub mod audit;
 mod backfill;
+mod claim_rows;
 mod coverage;
 mod inherit;
 mod misfits;
@@ -22,6 +23,8 @@ use bytes::Bytes;
 use prost::Message;
 
 pub use backfill::{next_backfill, next_remote_claims};
+pub(crate) use claim_rows::can_have_claim_rows;
+pub use claim_rows::{ClaimRow, document_or_claim, is_claim_row};
 pub use query::{Cursor, Watch};
 pub(crate) use references::{Cascaded, Notes};
 pub use references::{HiddenSearch, Survey};
@@ -138,6 +141,12 @@ impl Indexes {
     pub(crate) fn serving_global_rows(&self, id: u32) -> Option<&Index> {
         let is_open = |index: &&Index| index.info.global && !index.info.closed && !index.dropped;
         self.by_id(id).map(Arc::as_ref).filter(is_open)
+    }
+
+    /// The storage key of the row that may stand for the claim under `key`. `None` for a document.
+    pub fn claim_row_key(&self, key: &wire::DocumentKey) -> Option<Bytes> {
+        let index = self.by_id(key.collection).filter(|index| can_have_claim_rows(&index.info))?;
+        (index.info.state() == wire::IndexState::Ready).then(|| claim_rows::row_key(key))?
     }
 
     pub fn closed(&self) -> &Closed {

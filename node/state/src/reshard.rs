@@ -15,6 +15,7 @@ use borough_node_storage::store::StoreError;
 use borough_proto::wire;
 use borough_proto::wire::reshard_task::Task;
 
+use super::index::is_claim_row;
 use super::{Apply, Header, View, changes, keys, subscriptions};
 
 /// A shard's part in the split or merge [`Header::reshard`].
@@ -57,7 +58,7 @@ impl Header {
 enum Owner {
     /// The one with this hash.
     Hash(u64),
-    /// The keys of idempotency records name no id. Their values may.
+    /// The keys of idempotency records and claim rows name no id. Their values may.
     All,
     /// The one with the source's first hash.
     First,
@@ -72,6 +73,7 @@ fn owner_of(key: &[u8]) -> Option<Owner> {
         keys::SUBSCRIPTION => subscriptions::hash_of(key).map(Owner::Hash),
         keys::IDEMPOTENCY => Some(Owner::All),
         keys::RELEASED => Some(Owner::First),
+        keys::ROW => is_claim_row(key).then_some(Owner::All),
         _ => None,
     }
 }

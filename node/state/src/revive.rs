@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::apply::begin_trial;
 use crate::documents::record::Record;
-use crate::index::Index;
+use crate::index::{ClaimRow, Index, is_claim_row};
 use crate::reshard::Phase;
 use crate::{Applied, Apply, Header, Memory, SLOT_MAX, begin, keys, load_header, resume};
 
@@ -133,10 +133,13 @@ impl<'a> Seed<'a> {
         let Applied { batch, header, memory, .. } = apply.finish();
         (self.header, self.memory) = (header, memory);
         let has_versions = |key: &&Bytes| {
-            matches!(
-                key.first(),
-                Some(&(keys::DOCUMENT | keys::PREPARED | keys::INTENT | keys::CHANGE | keys::SUBSCRIPTION))
-            )
+            is_claim_row(key)
+                || matches!(
+                    key.first(),
+                    Some(
+                        &(keys::DOCUMENT | keys::PREPARED | keys::INTENT | keys::CHANGE | keys::SUBSCRIPTION)
+                    )
+                )
         };
         self.replayed.extend(batch.changes.iter().map(|(key, _)| key).filter(has_versions).cloned());
         for (unit, _) in command.units.iter().zip(&reply.units).filter(|(_, reply)| !reply.replayed) {
@@ -193,7 +196,7 @@ impl<'a> Seed<'a> {
         self.space.apply_and_drain(apply.finish().batch)
     }
 
-    /// This must follow the replay, whose preconditions name the old versions. Index rows have no versions.
+    /// This must follow the replay, whose preconditions name the old versions.
     fn shift_versions(&mut self, index: u64, shift: Shift) -> Result<(), StoreError> {
         for chunk in Vec::from_iter(std::mem::take(&mut self.replayed)).chunks(SHIFTED_MAX) {
             let mut apply = begin(self.space, self.header);
@@ -205,6 +208,9 @@ impl<'a> Seed<'a> {
                     (Some(&keys::PREPARED), _) => apply.shift_prepare(key, value, shift)?,
                     (Some(&keys::CHANGE), _) => apply.shift_change(key, value, shift)?,
                     (Some(&keys::SUBSCRIPTION), _) => apply.shift_job(key, value, shift)?,
+                    (Some(&keys::ROW), _) => {
+                        apply.overlay.put(key.clone(), ClaimRow::decode(&key, &value)?.shifted(shift))
+                    }
                     _ => apply.overlay.put(key, shift.of_record(&value)?),
                 }
             }

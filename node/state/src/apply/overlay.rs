@@ -100,6 +100,13 @@ impl<'v, V: View + ?Sized> Overlay<'v, V> {
         }
     }
 
+    /// Collects a key whose meaning has changed with another record.
+    pub fn note_changed(&mut self, key: Bytes) {
+        if let Some(changed) = &mut self.changed {
+            changed.push(key);
+        }
+    }
+
     /// Starts a unit, whose changes can be rolled back.
     pub fn begin_unit(&mut self) {
         assert!(!self.in_unit, "a unit begins inside one with {} changes", self.undo_log.len());

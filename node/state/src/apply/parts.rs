@@ -122,6 +122,8 @@ pub(crate) struct UnitState {
     pub transaction: Option<u64>,
     /// Whether its one document [cannot exist yet](super::Apply::writes_new_id).
     pub has_new_id: bool,
+    /// It is no step of a transaction, so it takes its own claims.
+    pub is_plain: bool,
     /// What the unit does to unique values.
     pub changes: Vec<wire::ValueChange>,
     /// The indexes that a rollback restores, if the unit has changed them.

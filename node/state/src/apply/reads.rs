@@ -55,12 +55,12 @@ pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
                     Source { id: &op.id, sort: op.sort.as_deref(), flags: put.flags, body: &put.document };
                 let with_claims = indexes.of(op.collection).filter(|index| index.info.has_claims());
                 let claims = with_claims.flat_map(|index| claims_of(&index.info, source));
-                found.extend(claims.filter_map(|key| document(key.collection, &key.id, key.sort.as_deref())));
+                found.extend(claims.flat_map(|key| keys_of_claim(&key, indexes)));
             }
             targets.extend(indexes.targets_of(&[op]));
         }
         let claims = unit.step.iter().flat_map(|step| &step.claims).filter_map(|claim| claim.key.as_ref());
-        found.extend(claims.filter_map(|key| document(key.collection, &key.id, key.sort.as_deref())));
+        found.extend(claims.flat_map(|key| keys_of_claim(key, indexes)));
         found.extend(targets);
     }
     for copy in command.install.iter().flat_map(|install| &install.records) {
@@ -70,6 +70,11 @@ pub fn keys_read_by(command: Bytes, indexes: &Indexes) -> Vec<Bytes> {
         });
     }
     found
+}
+
+fn keys_of_claim(claim: &wire::DocumentKey, indexes: &Indexes) -> impl Iterator<Item = Bytes> + use<> {
+    let own = is_well_formed(&claim.id, claim.sort.as_deref()).then(|| keys::stored_key(claim));
+    own.into_iter().chain(indexes.claim_row_key(claim))
 }
 
 #[cfg(test)]

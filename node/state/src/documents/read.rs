@@ -10,9 +10,10 @@ use bytes::Bytes;
 
 use super::record::{Record, decode_document};
 use crate::apply::bytes_u64;
+use crate::index::document_or_claim;
 use crate::{View, keys};
 
-/// The document, if it exists and has not expired at `now_ms`.
+/// The document or claim, if it exists and has not expired at `now_ms`.
 ///
 /// # Errors
 /// [`StoreError`] of the engine, or `Damaged` when the record cannot be read.
@@ -21,7 +22,7 @@ pub fn read<V: View + ?Sized>(
     key: &wire::DocumentKey,
     now_ms: u64,
 ) -> Result<Option<wire::Document>, StoreError> {
-    let Some(record) = view.get(&keys::document_key(key.collection, &key.id, key.sort.as_deref()))? else {
+    let Some(record) = document_or_claim(view, &keys::stored_key(key))? else {
         return Ok(None);
     };
     let Record { flags, version, expires_ms, body } = match Record::decode(&record)? {

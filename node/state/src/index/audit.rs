@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::references::{is_lasting, stored_targets};
 use super::rows::ParsedKey;
-use super::{Indexes, number};
+use super::{ClaimRow, Indexes, is_claim_row, number};
 use crate::documents::record::Record;
 use crate::{View, keys};
 
@@ -70,7 +70,12 @@ impl Audit {
             keys::DOCUMENT if self.indexes.of(id).next().is_some() => self.add_document(entry)?,
             keys::ROW => {
                 self.rows += 1;
-                self.found.entry(id).or_default().add(entry);
+                let found = self.found.entry(id).or_default();
+                if is_claim_row(&entry.0) {
+                    found.add(&ClaimRow::decode(&entry.0, &entry.1)?.as_row());
+                } else {
+                    found.add(entry);
+                }
             }
             keys::COUNT => self.found.entry(id).or_default().count = number(Some(entry.1.clone()))?,
             _ => {}

@@ -301,7 +301,7 @@ impl Cursor {
             },
             _ => RowRecord::decode(value.clone()).map_err(|error| damaged("index row", &error))?,
         };
-        let rest = key.get(row.document_at as usize..).unwrap_or_default();
+        let rest = row.document(key, &value);
         if self.scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash))
         {
             return Ok(());

@@ -34,9 +34,31 @@ pub(super) struct RowRecord {
     /// In a word index that lists them, a bit for each field that has the term. Otherwise 0.
     #[prost(uint32, tag = "4")]
     pub fields: u32,
+    /// In a [claim row](super::claim_rows), like the following: where the values start in its key.
+    #[prost(uint32, tag = "5")]
+    pub values_at: u32,
+    /// That of the claim.
+    #[prost(uint64, tag = "6")]
+    pub version: u64,
+    /// The length of the document's storage key, with which the row's value ends.
+    #[prost(uint32, tag = "8")]
+    pub owner_bytes: u32,
 }
 
 impl RowRecord {
+    /// The storage key of a claim row's document.
+    pub fn owner<'a>(&self, value: &'a [u8]) -> &'a [u8] {
+        value.get(value.len().saturating_sub(self.owner_bytes as usize)..).unwrap_or_default()
+    }
+
+    /// The [`keys::unscoped`] key of the row's document.
+    pub fn document<'a>(&self, key: &'a [u8], value: &'a [u8]) -> &'a [u8] {
+        match self.owner_bytes {
+            0 => key.get(self.document_at as usize..).unwrap_or_default(),
+            _ => keys::unscoped(self.owner(value)),
+        }
+    }
+
     /// For a row whose encoded term starts with `prefix`: whether its document has no earlier such row.
     pub fn is_first_under(&self, prefix: &[u8]) -> bool {
         // The prefix also has a tag.
@@ -53,16 +75,16 @@ pub(crate) struct RowOwner {
 pub(crate) fn owner_of_row(key: &[u8], value: &[u8]) -> Result<RowOwner, StoreError> {
     let row = RowRecord::decode(value).map_err(|error| damaged("index row", &error))?;
     let index = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
-    let hash = key.get(row.document_at as usize..).and_then(keys::parse_number);
+    let hash = keys::parse_number(row.document(key, value));
     let (index, hash) = index.zip(hash).ok_or_else(|| damaged("index row", &"its key is too short"))?;
     Ok(RowOwner { index, hash })
 }
 
 /// A document's parsed storage key.
 pub(super) struct ParsedKey<'a> {
-    key: &'a [u8],
+    pub key: &'a [u8],
     pub collection: u32,
-    id: &'a str,
+    pub id: &'a str,
     sort: Option<&'a str>,
 }
 
@@ -99,8 +121,13 @@ impl<'a> ParsedKey<'a> {
         let document = keys::unscoped(self.key);
         let key = [&[keys::ROW][..], &index.id.to_be_bytes(), &partition, row.values(), document].concat();
         let document_at = u32::try_from(key.len() - document.len()).unwrap_or(u32::MAX);
-        let record =
-            RowRecord { document_at, expires_ms, shared_bytes: row.shared_bytes, fields: row.fields };
+        let record = RowRecord {
+            document_at,
+            expires_ms,
+            shared_bytes: row.shared_bytes,
+            fields: row.fields,
+            ..RowRecord::default()
+        };
         (key.into(), record.encode_to_vec().into())
     }
 
@@ -203,7 +230,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
             if !pay() {
                 return Ok(Ok(()));
             }
-            self.remove_row(index, subject, row);
+            self.remove_row(state, subject, row)?;
         }
         if index.reference.is_some() {
             // An orphan that is older than its reference stays writable, even if no document can have its key.
@@ -221,16 +248,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let Some(new) = new else { return Ok(Ok(())) };
         for row in after {
             let kept = find_row(&before, row);
+            let mut has_claim = kept.is_some() && live.is_some();
             if kept.is_none_or(|kept| (kept.shared_bytes, kept.fields) != (row.shared_bytes, row.fields))
                 || old.is_some_and(|old| old.record.expires_ms != new.record.expires_ms)
             {
                 if !pay() {
                     return Ok(Ok(()));
                 }
-                let (key, value) = subject.entry(index, row, new.record.expires_ms);
-                self.overlay.put(key, value);
+                has_claim |= self.put_row(state, subject, row, kept.is_none(), new.record.expires_ms)?;
             }
-            let kind = if kept.is_some() && live.is_some() { Kind::Kept } else { Kind::Gained };
+            let kind = if has_claim { Kind::Kept } else { Kind::Gained };
             self.unit.changes.extend(subject.changes(index, row, kind));
         }
         // A document that is older than the index stays writable until it is repaired.
@@ -259,15 +286,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
         Ok(self.shard.indexes.of(subject.collection).any(|index| !index.is_counter() && objects(&index.info)))
     }
 
-    fn remove_row(&mut self, index: &IndexInfo, subject: &ParsedKey<'_>, row: &Placed) {
+    fn remove_row(&mut self, index: &Index, subject: &ParsedKey<'_>, row: &Placed) -> Result<(), StoreError> {
         if !defect::has(Defect::RowLeftBehind) {
-            self.overlay.remove(subject.entry(index, row, None).0);
+            self.delete_row(index, subject, row)?;
         }
-        let changes = subject.changes(index, row, Kind::Released);
+        let changes = subject.changes(&index.info, row, Kind::Released);
         for claim in changes.iter().flat_map(|change| &change.claim) {
             self.release(&keys::stored_key(claim));
         }
         self.unit.changes.extend(changes);
+        Ok(())
     }
 
     /// Queues a claim for the leader's cleanup.

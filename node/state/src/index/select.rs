@@ -31,7 +31,7 @@ use prost::Message as _;
 
 use self::intersect::{Intersection, Lookups, Verdict};
 use super::rows::RowRecord;
-use super::{Index, Indexes, is_row};
+use super::{Index, Indexes, is_claim_row, is_row};
 use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::Borrowed;
@@ -485,9 +485,10 @@ impl Merge {
         key: &[u8],
         value: &[u8],
     ) -> Result<bool, StoreError> {
-        // The rows of one document's elements have the same rank.
-        if self.last.as_deref() != Some(rank) {
-            if !self.selector.is_range && self.last.is_some() && self.is_full() {
+        // The rows of one document's elements have the same rank. So have two shards' claim rows, if one has expired.
+        let is_next = self.last.as_deref() != Some(rank);
+        if is_next || is_claim_row(key) {
+            if is_next && !self.selector.is_range && self.last.is_some() && self.is_full() {
                 self.reply.resume = self.last.take().map(Bytes::from);
                 return Ok(true);
             }
@@ -556,7 +557,7 @@ impl Merge {
         if self.selector.is_repeat(&row) {
             return Ok(());
         }
-        let rest = key.get(row.document_at as usize..).unwrap_or_default();
+        let rest = row.document(key, value);
         if scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash)) {
             return Ok(());
         }

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::source::journal_key;
 use super::{Owner, Phase, owner_of};
 use crate::apply::bytes_u64;
-use crate::documents::record::{Borrowed, CLAIM};
+use crate::documents::record::{Borrowed, CLAIM, Record};
 use crate::documents::size::{Usage, document_bytes};
 use crate::index::{self, Index};
 use crate::subscriptions::{self, Queues};
@@ -96,6 +96,10 @@ struct Seed {
     index: u64,
     table: Sorted,
     page: Vec<wire::StoredRecord>,
+    /// The keys and records of the page's claims that rows have stood for.
+    claims: Vec<(Bytes, Bytes)>,
+    /// It has got such a claim, so only rows and expiry entries wait for the table.
+    has_claims: bool,
     page_bytes: usize,
     /// The sizes of the records in tables, by collection.
     usage: BTreeMap<u32, Usage>,
@@ -162,6 +166,9 @@ impl Seeder {
         if let Some((key, value)) = claim {
             self.add(&key, value)?;
         }
+        if index::is_claim_row(key) && !defect::has(Defect::ClaimRowUncopied) {
+            self.add_claim_of(key, &value)?;
+        }
         self.queues.load_record(key, &value)?;
         let Some(owner) = self.owner(kind, key, &value)? else { return Ok(()) };
         let value = self.queues.for_copy(key, value)?;
@@ -204,6 +211,20 @@ impl Seeder {
             }
             _ => self.origin.header.owner_of(key),
         })
+    }
+
+    /// Stores the claim that a row stands for, unless the target of the claim gets that row.
+    fn add_claim_of(&mut self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        let (row, owner) = (index::ClaimRow::decode(key, value)?, index::owner_of_row(key, value)?);
+        let claim = row.claim_key()?;
+        for seed in owner_of(&claim).map(|owner| owning(&mut self.seeds, owner)).unwrap_or_default() {
+            if !(self.indexes.contains(&owner.index) && seed.target.hashes.contains(owner.hash)) {
+                self.table_bytes -= seed.table.bytes();
+                seed.add_claim(&self.origin, claim.clone(), row.claim_record())?;
+                self.table_bytes += seed.table.bytes();
+            }
+        }
+        Ok(())
     }
 
     /// A restore has moved this entry out of the expiry index, and no target would move it back.
@@ -261,6 +282,8 @@ impl Seed {
             index: 0,
             table: Sorted::default(),
             page: Vec::new(),
+            claims: Vec::new(),
+            has_claims: false,
             page_bytes: 0,
             usage: BTreeMap::new(),
             hasher: Xxh3::new(),
@@ -305,10 +328,20 @@ impl Seed {
         if self.page_bytes >= PAGE_BYTES { self.install_page(origin, false) } else { Ok(()) }
     }
 
+    fn add_claim(&mut self, origin: &Origin, key: Bytes, record: Bytes) -> Result<(), StoreError> {
+        if !std::mem::replace(&mut self.has_claims, true) && !self.table.is_empty() {
+            // The pages look for stored claims.
+            self.write_table()?;
+        }
+        self.page_bytes += key.len() + record.len();
+        self.claims.push((key, record));
+        if self.page_bytes >= PAGE_BYTES { self.install_page(origin, false) } else { Ok(()) }
+    }
+
     /// The last page also stores what was counted, the indexes, and the cursor at which the journal is read.
     fn install_page(&mut self, origin: &Origin, is_last: bool) -> Result<(), StoreError> {
         // A page's keys lie all over the space, and a table that overlaps them has to be compacted.
-        if !self.table.is_empty() {
+        if !self.table.is_empty() && (is_last || !self.has_claims) {
             self.write_table()?;
         }
         let Origin { shard, checkpoint, .. } = origin;
@@ -324,6 +357,12 @@ impl Seed {
         let command = wire::Command { reshard_task: Some(Box::new(task)), ..Default::default() };
         let mut apply = begin(&*self.target.space, self.header);
         apply.apply_entry(self.index, &command)?;
+        for (key, record) in self.claims.drain(..) {
+            // A stored claim has replaced that of the row.
+            if apply.stored(&key)?.is_none() {
+                apply.replace(key, None, Some(&Record::decode(&record)?))?;
+            }
+        }
         if is_last {
             apply.create_target(checkpoint.reshard, &checkpoint.create);
             for (&collection, &usage) in &self.usage {

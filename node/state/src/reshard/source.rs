@@ -21,8 +21,9 @@ use super::lookahead::Lookahead;
 use super::{Owner, Phase};
 use crate::apply::bytes_u64;
 use crate::changes::{Rules, holds};
+use crate::documents::read;
 use crate::documents::record::Record;
-use crate::index::Indexes;
+use crate::index::{ClaimRow, Indexes, can_have_claim_rows, document_or_claim, is_claim_row, owner_of_row};
 use crate::maintenance::closed::Closed;
 use crate::subscriptions::Queues;
 use crate::{Apply, Header, View, dedup, keys};
@@ -40,7 +41,9 @@ const SKIPPED_PER_PAGE_BYTE: usize = 8;
 const CLEARED_MAX: usize = 2000;
 /// The search for a large id reads at most this much of each id.
 const LARGE_BYTES_MAX: u64 = 32 << 20;
-/// The kinds of records that [`Header::owner_of`] knows, in key order.
+/// Starts a cursor among the index rows, whose keys would sort after those of the journal.
+const AMONG_ROWS: u8 = b'r';
+/// The other kinds of records that [`Header::owner_of`] knows, in key order.
 const COPIED: [u8; 6] = [
     keys::RESERVED_CHANGE,
     keys::CHANGE,
@@ -135,7 +138,7 @@ impl Reader {
             bytes: 0,
             bytes_max: bytes.max(self.page_bytes()),
         };
-        let caught_up = page.add_records(view)? && page.add_journal(view)?;
+        let caught_up = page.add_records(view)? && page.add_claim_rows(view)? && page.add_journal(view)?;
         Ok((page.copy, caught_up))
     }
 
@@ -146,6 +149,10 @@ impl Reader {
 
     fn wants(&self, key: &[u8]) -> bool {
         match self.header.owner_of(key) {
+            // The journal may name a claim of another source, whose row an earlier split has left here.
+            Some(Owner::Hash(hash)) if key.first() == Some(&keys::DOCUMENT) => {
+                self.wanted.contains(hash) && self.own.contains(hash)
+            }
             Some(Owner::Hash(hash)) => self.wanted.contains(hash),
             Some(Owner::All) => !defect::has(Defect::ForgetKeys),
             Some(Owner::First) => self.wanted.contains(self.own.first),
@@ -201,6 +208,57 @@ impl Page<'_> {
         Ok(true)
     }
 
+    /// Adds the claim rows, and the claims that they stand for. Returns whether all have been read.
+    fn add_claim_rows<V: View + ?Sized>(&mut self, view: &V) -> Result<bool, StoreError> {
+        let Reader { own, wanted, header, .. } = *self.reader;
+        if is_in_journal(&self.copy.next) || !header.has(Feature::ClaimRows) {
+            return Ok(true);
+        }
+        let indexes = Indexes::load(view)?;
+        let ids = BTreeSet::from_iter(
+            indexes.all().filter(|index| can_have_claim_rows(&index.info)).map(|index| index.info.id),
+        );
+        for first in ids.into_iter().map(|id| keys::scoped(keys::ROW, id, &[])) {
+            let reached =
+                Bytes::copy_from_slice(self.copy.next.strip_prefix(&[AMONG_ROWS]).unwrap_or_default());
+            let range = (Bound::Excluded(reached.max(first.clone())), keys::after_prefix(&first));
+            if read::is_empty(&range) {
+                continue;
+            }
+            for stored in view.scan(range, false) {
+                if self.bytes >= self.bytes_max {
+                    return Ok(false);
+                }
+                let (key, value) = stored?;
+                self.copy.next = [&[AMONG_ROWS], &key[..]].concat().into();
+                self.bytes += (key.len() + value.len()) / SKIPPED_PER_PAGE_BYTE;
+                if !is_claim_row(&key) {
+                    continue;
+                }
+                let claim = ClaimRow::decode(&key, &value)?.claim_key()?;
+                let hash = keys::parse_number(keys::unscoped(&claim));
+                if hash.is_some_and(|hash| own.contains(hash) && wanted.contains(hash))
+                    && !defect::has(Defect::ClaimRowUncopied)
+                {
+                    self.add(claim.clone(), document_or_claim(view, &claim)?)?;
+                }
+                if wanted.contains(owner_of_row(&key, &value)?.hash) {
+                    self.add(key, Some(value))?;
+                }
+            }
+        }
+        Ok(true)
+    }
+
+    /// The current value of a key that the journal names.
+    fn current<V: View + ?Sized>(&self, view: &V, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
+        if is_claim_row(key) {
+            let Some(value) = view.get(key)? else { return Ok(None) };
+            return Ok(self.reader.wanted.contains(owner_of_row(key, &value)?.hash).then_some(value));
+        }
+        document_or_claim(view, key)
+    }
+
     /// Returns whether all of the journal has been read.
     fn add_journal<V: View + ?Sized>(&mut self, view: &V) -> Result<bool, StoreError> {
         let Reader { header, applied, .. } = *self.reader;
@@ -221,7 +279,7 @@ impl Page<'_> {
             if !self.reader.wants(&key) || read.contains(&key) || journal.names(&key) {
                 continue;
             }
-            let value = view.get(&key)?;
+            let value = self.current(view, &key)?;
             let value_bytes = value.as_ref().map_or(0, Bytes::len);
             journal.extend_for(value_bytes)?;
             if journal.names(&key) {

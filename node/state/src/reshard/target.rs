@@ -9,7 +9,7 @@ use prost::Message;
 
 use super::Phase;
 use crate::documents::record::Record;
-use crate::index::Index;
+use crate::index::{Index, is_claim_row};
 use crate::{Apply, SLOT_MAX, View, keys};
 
 fn cursor_key(source: u32) -> Bytes {
@@ -60,6 +60,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
                     self.replace(key, old.as_ref(), new.as_ref())?;
                 }
             }
+            (Some(keys::ROW), _) if is_claim_row(&key) => self.install_claim_row(key, value)?,
             (Some(keys::CHANGE), _) => self.install_change(key, value)?,
             (Some(keys::RESERVED_CHANGE), _) => self.install_reserved(key, value)?,
             (Some(keys::SUBSCRIPTION), _) => self.install_event(key, value)?,

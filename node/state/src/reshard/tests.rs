@@ -1,6 +1,7 @@
 //! Splits and merges over random logs: the targets end up equal to their sources, whatever is written meanwhile.
 
 mod backlogs;
+mod claim_rows;
 mod erasure;
 mod indexes;
 mod journal;

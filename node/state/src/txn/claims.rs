@@ -61,8 +61,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let changes = std::mem::take(&mut self.unit.changes);
         for change in changes.iter().filter(|change| change.kind() == Kind::Gained) {
             let (Some(claim), Some(owner)) = (&change.claim, &change.owner) else { return Ok(false) };
-            // An earlier unit that is blocked may want the same value.
-            if !(self.entry.deferred.is_empty() && self.claim_if_own(owner, keys::stored_key(claim))?) {
+            if !self.claim_if_own(owner, keys::stored_key(claim))? {
                 return Ok(false);
             }
         }
@@ -73,11 +72,16 @@ impl<V: View + ?Sized> Apply<'_, V> {
     /// Writes the claim under `key`, unless it belongs to another shard, a transaction or another document. Only the
     /// leader can find out whether that document still has the value.
     pub(crate) fn claim_if_own(&mut self, owner: &wire::DocumentKey, key: Bytes) -> Result<bool, StoreError> {
-        let hash = keys::parse_number(keys::unscoped(&key));
-        let is_own = self.entry.own_hashes.zip(hash).is_some_and(|(own, hash)| own.contains(hash));
-        Ok(is_own
-            && !self.shard.transactions.conflicts(&key, true)
+        Ok(self.may_claim(&key)
             && (self.claim_for(owner, key, 0)?.is_none() || defect::has(Defect::OwnClaimUnchecked)))
+    }
+
+    /// Whether the claim under `key` belongs to this shard, and neither a transaction nor a blocked unit may want it.
+    pub(crate) fn may_claim(&self, key: &[u8]) -> bool {
+        let hash = keys::parse_number(keys::unscoped(key));
+        self.entry.own_hashes.zip(hash).is_some_and(|(own, hash)| own.contains(hash))
+            && !self.shard.transactions.conflicts(key, true)
+            && (self.entry.deferred.is_empty() || !self.unit.is_plain)
     }
 
     /// Writes the claim under `key`, or returns that of another document, unless it has the version `replaces`. A closed
@@ -91,8 +95,9 @@ impl<V: View + ?Sized> Apply<'_, V> {
         let is_closed =
             keys::parse_collection(&key).is_some_and(|id| self.shard.indexes.closed().contains(id));
         let (old, body) = (self.stored(&key)?, Bytes::from(owner.encode_to_vec()));
-        if !is_closed && old.as_ref().is_some_and(|old| old.body != body && old.version != replaces) {
-            return Ok(old);
+        let held = if old.is_some() { old.clone() } else { self.claim_in_row(&key)? };
+        if !is_closed && held.as_ref().is_some_and(|held| held.body != body && held.version != replaces) {
+            return Ok(held);
         }
         // Even the same owner's claim is rewritten: its new version stops takeovers and cleanups that saw a release.
         let version = self.header.position(self.entry.index, 0);

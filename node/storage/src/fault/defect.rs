@@ -72,6 +72,10 @@ pub enum Defect {
     ChosenIdUnchecked,
     /// Apply takes a unique value of its own shard without looking for another owner (I13).
     OwnClaimUnchecked,
+    /// Apply gives away a value whose claim is an index row (I13).
+    ClaimRowIgnored,
+    /// A split or merge does not store the claims that index rows stand for (I13).
+    ClaimRowUncopied,
     /// A local split leaves half of the documents out of its seeds (I16).
     SeedLosesDocuments,
     /// A replaced shard forwards a listing to its first successor only.
@@ -182,6 +186,8 @@ mod chosen {
         ("filter-starts-empty", Defect::FilterStartsEmpty),
         ("chosen-id-unchecked", Defect::ChosenIdUnchecked),
         ("own-claim-unchecked", Defect::OwnClaimUnchecked),
+        ("claim-row-ignored", Defect::ClaimRowIgnored),
+        ("claim-row-uncopied", Defect::ClaimRowUncopied),
         ("seed-loses-documents", Defect::SeedLosesDocuments),
         ("list-by-map", Defect::ListByMap),
         ("commit-by-guess", Defect::CommitByGuess),

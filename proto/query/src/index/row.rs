@@ -1,7 +1,7 @@
 //! A document's row in an index, and the claim on its unique value.
 //!
 //! Rows sort by **position**: the [`partition_prefix`] if the index has that scope, the encoded values, then the hash,
-//! length and text of the id, and the sort key. Positions are unique across shards. The bytes of a descending field are
+//! length and text of the id, and the sort key. A row that is also a claim has the byte 0xff in place of the key. The bytes of a descending field are
 //! inverted there, but not in its claim. An array field gives one row for each distinct element, and null gives none.
 
 use std::cell::LazyCell;
@@ -276,12 +276,17 @@ pub(crate) fn key_position(id: &str, sort: Option<&str>) -> Vec<u8> {
 }
 
 /// Encoded values as text that fits into an id.
-pub(crate) fn id_of_values(values: &[u8]) -> String {
+pub fn id_of_values(values: &[u8]) -> String {
     if values.len() > CLAIM_VALUE_BYTES_MAX {
         format!("#{}", URL_SAFE_NO_PAD.encode(Sha256::digest(values)))
     } else {
         URL_SAFE_NO_PAD.encode(values)
     }
+}
+
+/// The inverse of [`id_of_values`], unless the values were hashed.
+pub fn values_of_id(id: &str) -> Option<Vec<u8>> {
+    URL_SAFE_NO_PAD.decode(id).ok()
 }
 
 /// The key of the claim on `values`. It hashes to the value's shard, or with partition scope to that of `partition`.

@@ -92,6 +92,8 @@ pub enum Feature {
     BulkBackfill,
     /// A plain write takes the claims that belong to its own shard, without a transaction.
     OwnClaims,
+    /// One record can be both such a claim and its index row.
+    ClaimRows,
     /// The operation of an index build records the index's name.
     NamedBuilds,
     /// A rule or an index records the format that defined it, and keeps the meaning that it had there.
@@ -278,6 +280,7 @@ impl Feature {
             | Self::RestoredPages
             | Self::BulkBackfill
             | Self::OwnClaims
+            | Self::ClaimRows
             | Self::RecordedRestores
             | Self::UnicodeFolding
             | Self::ElementMeasures

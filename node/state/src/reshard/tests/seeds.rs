@@ -32,9 +32,17 @@ fn built(changes_bytes_max: u64) -> Shards {
 
 /// Takes a checkpoint of `source`, and returns the targets with the hashes of their seeds.
 fn seed(source: &mut Shard) -> Result<(Shards, Vec<Bytes>), StoreError> {
+    seed_with(source, index(), &THIRDS)
+}
+
+pub(super) fn seed_with(
+    source: &mut Shard,
+    index: wire::IndexInfo,
+    parts: &[HashRange],
+) -> Result<(Shards, Vec<Bytes>), StoreError> {
     source.apply(task(RESHARD, Task::Begin(u64::MAX)));
     let (before, entry) =
-        (dump(&source.view), task(RESHARD, Task::Checkpoint(wire::CreateTarget { indexes: vec![index()] })));
+        (dump(&source.view), task(RESHARD, Task::Checkpoint(wire::CreateTarget { indexes: vec![index] })));
     source.apply(entry.clone());
     assert!(dump(&source.view) == before, "a checkpoint changes nothing");
     let checkpoint = Checkpoint::of(source.index, &entry).unwrap();
@@ -44,8 +52,8 @@ fn seed(source: &mut Shard) -> Result<(Shards, Vec<Bytes>), StoreError> {
     let space = |hashes: HashRange| {
         engine.open_space(SpaceId { replica: ReplicaId(hashes.first), generation: 1 }).unwrap()
     };
-    let targets = THIRDS.map(|hashes| Target { hashes, space: space(hashes) });
-    let mut seeder = Seeder::new(0, checkpoint, |key| source.view.get(key), targets.into())?;
+    let targets = parts.iter().map(|&hashes| Target { hashes, space: space(hashes) }).collect();
+    let mut seeder = Seeder::new(0, checkpoint, |key| source.view.get(key), targets)?;
     before.into_iter().try_for_each(|(key, value)| seeder.add(&key, value))?;
     let seeded = seeder.finish()?;
     // A power loss keeps only what is durable.
@@ -56,7 +64,7 @@ fn seed(source: &mut Shard) -> Result<(Shards, Vec<Bytes>), StoreError> {
         shard.view.write(Batch { changes });
         (hashes, shard)
     };
-    let targets = THIRDS.into_iter().zip(seeded.iter().map(|seeded| seeded.index)).map(target).collect();
+    let targets = parts.iter().copied().zip(seeded.iter().map(|seeded| seeded.index)).map(target).collect();
     Ok((targets, seeded.into_iter().map(|seeded| seeded.hash).collect()))
 }
 
