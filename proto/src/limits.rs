@@ -54,6 +54,8 @@ pub const COLLECTIONS_MAX: usize = 10_000;
 pub const DEFINITIONS_AT_ONCE_MAX: usize = 5000;
 /// Their size as they are sent, in bytes.
 pub const DEFINITIONS_BYTES_MAX: usize = 1 << 20;
+/// How many idempotency keys of admin changes the catalog keeps.
+pub const ADMIN_KEYS_MAX: usize = 256;
 /// Longest time to live.
 pub const TTL_MAX: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 /// Most shards of a cluster.

@@ -19,6 +19,7 @@ mod batch;
 pub mod changes;
 pub mod engines;
 pub mod format;
+pub mod guarded;
 mod in_place;
 pub mod indexes;
 pub mod operations;
@@ -56,6 +57,7 @@ pub fn apply(catalog: &mut wire::Catalog, command: wire::CatalogCommand) -> wire
     }
     let before = unconfirmed::Before::of(catalog);
     let reply = match command.change {
+        Some(Change::Guarded(guarded)) => return guarded::apply(catalog, *guarded),
         Some(Change::RaiseFormat(_)) => changed(),
         Some(Change::Batch(batch)) => batch::apply(catalog, batch),
         Some(Change::Index(change)) => indexes::change(catalog, change, 0),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use borough_node_storage::fault::crash;
+use borough_placement::catalog::guarded;
 use borough_placement::catalog::operations::{absence, holds_replicas};
 use borough_placement::observe::Observed;
 use borough_placement::operations::{conversion, time_repair};
@@ -42,6 +43,7 @@ fn answer(body: &impl Serialize) -> wire::OperateReply {
 pub async fn operate<F: Future<Output = Result<Change, String>>>(
     node: &Arc<Node>,
     call: Call,
+    guard: Option<wire::Guard>,
     plan_reshard: impl FnOnce(wire::StartReshard) -> F,
 ) -> wire::OperateReply {
     let Some(meta) = meta_leader::leading(node).await else {
@@ -74,6 +76,11 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
     let Some(map) = &catalog.map else {
         return refused(Kind::Refused, "the cluster is not initialised");
     };
+    // The checks below could refuse a call that has already been applied. A new leader may lack the guard's epoch so far.
+    let is_current = |guard: &wire::Guard| guard.epoch.is_none_or(|epoch| epoch <= map.epoch);
+    if let Some(reply) = guard.filter(is_current).and_then(|guard| guarded::early_reply(&catalog, guard)) {
+        return conclude(node, reply);
+    }
     let known = |id: u64| map.nodes.iter().any(|info| info.id == id);
     let change = match call {
         Call::Get(0) => {
@@ -169,7 +176,7 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             Change::ControlOperation(control)
         }
     };
-    let proposed = propose_local(node, &wire::CatalogCommand { change: Some(change) }).await;
+    let proposed = propose_local(node, &guarded::command(change, guard)).await;
     let Some(reply) = proposed.reply else {
         return wire::OperateReply {
             not_leader: true,
@@ -177,8 +184,16 @@ pub async fn operate<F: Future<Output = Result<Change, String>>>(
             ..Default::default()
         };
     };
+    conclude(node, reply)
+}
+
+/// The answer to a call whose command has got `reply`.
+fn conclude(node: &Node, reply: wire::CatalogReply) -> wire::OperateReply {
     if !reply.refused.is_empty() {
-        return refused(Kind::Refused, reply.refused);
+        return refused(
+            if reply.outdated_guard { Kind::OutdatedGuard } else { Kind::Refused },
+            reply.refused,
+        );
     }
     crash::reached("call-recorded");
     {

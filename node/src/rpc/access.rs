@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use borough_net::exchange::cause::Cause;
+use borough_net::exchange::guard;
 use borough_net::tls::renewal::RENEWAL_MS;
 use borough_proto::cluster::token;
 use borough_proto::wire;
@@ -32,7 +33,7 @@ impl wire::access_server::Access for AccessService {
         let caller = request.extensions().get::<Arc<Peer>>().cloned();
         let peer =
             caller.as_ref().map(|peer| peer.addr).or(request.remote_addr()).map(tracing::field::display);
-        let mut change = request.into_inner();
+        let (mut change, guard) = guard::split(request)?;
         let mut existed = false;
         let (action, object) = match &mut change.action {
             Some(Action::CreateToken(info)) => {
@@ -63,7 +64,7 @@ impl wire::access_server::Access for AccessService {
         // Logged first, because the caller may disconnect. A call with `--node` is in no router's audit log.
         let actor = caller.as_ref().map_or("anonymous", |peer| peer.name());
         tracing::info!(target: "audit", actor, action, object, peer, "security change requested");
-        match ClusterService(Arc::clone(&self.0)).propose(Change::Security(change)).await {
+        match ClusterService(Arc::clone(&self.0)).propose(Change::Security(change), guard).await {
             Ok(reply) if reply.refused.is_empty() => Ok(Response::new(wire::SecurityReply {
                 epoch: reply.epoch,
                 existed: existed || reply.changed,

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use borough_net::exchange::channel::USER_AGENT;
 use borough_net::exchange::fence::{Headers, is_from_node};
+use borough_net::exchange::guard;
+use borough_placement::catalog::guarded;
 use borough_proto::cluster::format;
 use borough_proto::{ClusterMap, wire};
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -39,12 +41,17 @@ pub(super) fn meta_status(error: &MetaError) -> Status {
 }
 
 impl ClusterService {
-    pub(super) async fn propose(&self, change: Change) -> Result<wire::CatalogReply, Status> {
+    pub(super) async fn propose(
+        &self,
+        change: Change,
+        guard: Option<wire::Guard>,
+    ) -> Result<wire::CatalogReply, Status> {
         if let Some(reason) = self.0.disk.catalog_lacks_space() {
             return Err(Status::resource_exhausted(reason));
         }
-        let command = wire::CatalogCommand { change: Some(change) };
-        match meta_leader::propose(&self.0, command, Instant::now() + PATIENCE).await {
+        match meta_leader::propose(&self.0, guarded::command(change, guard), Instant::now() + PATIENCE).await
+        {
+            Ok(reply) if reply.outdated_guard => Err(Status::aborted(reply.refused)),
             // Routers repeat the call until their deadline.
             Ok(reply) if reply.too_early => Err(Status::unavailable(reply.refused)),
             result => result.map_err(|error| meta_status(&error)),
@@ -87,7 +94,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         if node.map.get().epoch() == 0 {
             return Err(meta_status(&MetaError::NoCluster));
         }
-        let reply = self.propose(Change::Join(request.into_inner())).await?;
+        let reply = self.propose(Change::Join(request.into_inner()), None).await?;
         if !reply.refused.is_empty() {
             return Err(Status::permission_denied(reply.refused));
         }
@@ -153,7 +160,8 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::PutCollectionRequest>,
     ) -> Result<Response<wire::PutCollectionReply>, Status> {
-        let reply = self.propose(Change::PutCollection(request.into_inner())).await?;
+        let (put, guard) = guard::split(request)?;
+        let reply = self.propose(Change::PutCollection(put), guard).await?;
         Ok(Response::new(wire::PutCollectionReply {
             collection: reply.collection,
             created: reply.changed,
@@ -166,10 +174,10 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::DeleteCollectionRequest>,
     ) -> Result<Response<wire::DeleteCollectionReply>, Status> {
-        let request = request.into_inner();
+        let (request, guard) = guard::split(request)?;
         // A meta leader that dies after it deleted the collection cannot say so, and the next one finds nothing to delete.
         let known = self.0.map.get().collection(&request.name).is_some();
-        let reply = self.propose(Change::DeleteCollection(request)).await?;
+        let reply = self.propose(Change::DeleteCollection(request), guard).await?;
         Ok(Response::new(wire::DeleteCollectionReply {
             existed: reply.changed || known,
             refused: reply.refused,
@@ -181,23 +189,26 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::SetChanges>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        self.propose(Change::SetChanges(request.into_inner())).await.map(Response::new)
+        let (set, guard) = guard::split(request)?;
+        self.propose(Change::SetChanges(set), guard).await.map(Response::new)
     }
 
     async fn change_index(
         &self,
         request: Request<wire::IndexChange>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        let change = wire::IndexChange { stamp_ms: crate::base::clock::now_ms(), ..request.into_inner() };
-        self.propose(Change::Index(change)).await.map(Response::new)
+        let (change, guard) = guard::split(request)?;
+        let change = wire::IndexChange { stamp_ms: crate::base::clock::now_ms(), ..change };
+        self.propose(Change::Index(change), guard).await.map(Response::new)
     }
 
     async fn change_definitions(
         &self,
         request: Request<wire::CatalogBatch>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        let change = meta_leader::definitions(&self.0, request.into_inner());
-        self.propose(change.map_err(Status::failed_precondition)?).await.map(Response::new)
+        let (batch, guard) = guard::split(request)?;
+        let change = meta_leader::definitions(&self.0, batch);
+        self.propose(change.map_err(Status::failed_precondition)?, guard).await.map(Response::new)
     }
 
     async fn status(
@@ -247,7 +258,7 @@ impl wire::cluster_server::Cluster for ClusterService {
         &self,
         request: Request<wire::OperateRequest>,
     ) -> Result<Response<wire::OperateReply>, Status> {
-        let (node, request) = (&self.0, request.into_inner());
+        let (node, (request, guard)) = (&self.0, guard::split(request)?);
         let Some(call) = request.call else {
             return Err(Status::invalid_argument("this version does not support the call"));
         };
@@ -257,14 +268,14 @@ impl wire::cluster_server::Cluster for ClusterService {
         }
         let plan_reshard = move |wanted| crate::operations::reshard::schedule::plan(node, wanted, None);
         if request.forwarded {
-            return Ok(Response::new(operate(node, call, plan_reshard).await));
+            return Ok(Response::new(operate(node, call, guard, plan_reshard).await));
         }
         let reply = meta_leader::ask(node, Instant::now() + PATIENCE, |target| async move {
             let reply = match target {
-                Target::Local => operate(node, call, plan_reshard).await,
+                Target::Local => operate(node, call, guard, plan_reshard).await,
                 Target::Remote(mut client) => {
                     let request = wire::OperateRequest { forwarded: true, call: Some(call) };
-                    client.operate(request).await.ok()?.into_inner()
+                    client.operate(guard::request(request, guard)).await.ok()?.into_inner()
                 }
             };
             Some(Asked::of(reply.not_leader, reply.leader_node, reply))

@@ -21,7 +21,10 @@ impl wire::subscriptions_server::Subscriptions for SubscriptionService {
         &self,
         request: Request<wire::SubscriptionChange>,
     ) -> Result<Response<wire::CatalogReply>, Status> {
-        match ClusterService(Arc::clone(&self.0)).propose(Change::Subscription(request.into_inner())).await {
+        match ClusterService(Arc::clone(&self.0))
+            .propose(Change::Subscription(request.into_inner()), None)
+            .await
+        {
             // The command may still commit (I9).
             Err(status) if status.code() == Code::Unavailable => {
                 Err(Status::deadline_exceeded(status.message()))

@@ -11,10 +11,11 @@ use borough_proto::wire::{self, OpStatus};
 use crate::log::Outcome;
 
 /// The kinds that format 5 lacks. Only the logs of a format with their feature can have them.
-const LATER_KINDS: [(&str, Feature); 8] = [
+const LATER_KINDS: [(&str, Feature); 9] = [
     ("backup_change RecordCut", Feature::RestoredPages),
     ("backup_change RecordInPlace", Feature::RecordedRestores),
     ("catalog_command Batch", Feature::CatalogBatches),
+    ("catalog_command Guarded", Feature::CatalogGuards),
     ("catalog_command Revival", Feature::Revival),
     ("refused by a reference", Feature::References),
     ("reshard_task Checkpoint", Feature::LocalSplits),
@@ -131,7 +132,8 @@ impl Kinds {
         variant!(self, command.change, catalog_command::Change:
             Init Join PutCollection DeleteCollection StartOperation BeginMove FinishMove UndoMove ControlOperation
             IndexRound EndOperation Undrain RemoveNode Backup RaiseFormat Index Subscription Security SetChanges Reshard
-            SetReplicas Confirmed SetEngine ConvertNode StartPurge NodePurged PurgeSettled StartTimeRepair Revival Batch);
+            SetReplicas Confirmed SetEngine ConvertNode StartPurge NodePurged PurgeSettled StartTimeRepair Revival Batch
+            Guarded);
         if let Some(Change::Backup(change)) = &command.change {
             variant!(self, change.action, backup_change::Action:
                 Lease StartChain RenewChain BeginRestore FinishRestore BeginRound AdvanceStandby ForcePromotion

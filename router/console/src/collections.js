@@ -5,19 +5,20 @@ import {
   amount, ask, badge, button, byId, bytes, card, caution, checkbox, code, dialog, div, field, form, go, h, labelled, message, muted, replace,
   sentence, split, submit, table, toast, warning,
 } from "./ui.js";
-import { checkUnchanged } from "./writes.js";
+import { changer, checkUnchanged } from "./writes.js";
 
 /** @param {string} name */
 const path = (name) => `collections/${encodeURIComponent(name)}`;
 
-/** A collection's options, and a function that changes it only while it has them. @param {string} name */
-async function readOptions(name) {
-  const { response, text } = await fetchAnswer({ method: "GET", path: `/admin/v1/${path(name)}` });
+const IF_ABSENT = { "if-none-match": "*" };
+
+/** A definition, and the condition that it is unchanged. @param {string} at Its path. */
+async function read(at) {
+  const { response, text } = await fetchAnswer({ method: "GET", path: `/admin/v1/${at}` });
   // A proxy that compresses responses makes the ETag weak.
-  const condition = { "if-match": response.headers.get("etag")?.replace("W/", "") ?? "" };
-  /** @param {string} method @param {object} [body] */
-  const change = (method, body) => admin(method, path(name), body, condition);
-  return { options: JSON.parse(text), change };
+  const etag = response.headers.get("etag")?.replace("W/", "") ?? "";
+  // All but the last eight digits identify the definition.
+  return { value: JSON.parse(text), identity: etag.slice(0, -9), condition: { "if-match": etag } };
 }
 
 /** @param {string} collection @param {Search} [search] */
@@ -41,6 +42,7 @@ export function collectionPicker(all, current) {
 }
 
 export function createCollection() {
+  const change = changer();
   ask("New collection", [
     field("Name", "name", { required: true, placeholder: "orders" }),
     amount("Default TTL (seconds)", "ttl", "Documents never expire"),
@@ -48,7 +50,7 @@ export function createCollection() {
     checkbox("Require If-Match or If-None-Match on writes", "strict"),
   ], submit("Create"), async ({ name, ttl, sorted, strict }) => {
     const options = { sortKey: Boolean(sorted), defaultTtl: ttl ? `${ttl}s` : null, requirePreconditions: Boolean(strict) };
-    await admin("PUT", path(name), options, { "if-none-match": "*" });
+    await change("PUT", path(name), options, () => IF_ABSENT);
     go(link(name));
   });
 }
@@ -62,56 +64,69 @@ export function sizeBadges(name, id) {
 }
 
 /**
- * The members that the user has edited. Only these are sent, so that somebody else's change of another one lasts.
- * @param {string} noun @param {Options} before @param {Options} after @param {Options} current
+ * A collection's options, and a function that saves a dialog's edits of some. It sends only the edited members, so that
+ * somebody else's change of another one lasts.
+ * @param {string} name @param {string} noun @param {(options: ReturnType<typeof JSON.parse>) => Options} pick
  */
-function edits(noun, before, after, current) {
-  const names = Object.keys({ ...before, ...after }).filter((name) => before[name] !== after[name]);
-  for (const name of names) checkUnchanged(`the ${noun} ${name}`, current[name], before[name], after[name]);
-  return Object.fromEntries(names.map((name) => [name, after[name] ?? null]));
+async function editOptions(name, noun, pick) {
+  const [shown, change] = [await read(path(name)), changer()];
+  const before = pick(shown.value);
+  /** @param {Options} after @param {(edits: object) => object} toPatch */
+  function save(after, toPatch = (edits) => edits) {
+    const edited = Object.keys({ ...before, ...after }).filter((member) => before[member] !== after[member]);
+    return change("PATCH", path(name), toPatch(Object.fromEntries(edited.map((member) => [member, after[member] ?? null]))), async () => {
+      const { value, identity, condition } = await read(path(name));
+      checkUnchanged(`the collection ${name}`, identity, shown.identity);
+      for (const member of edited) checkUnchanged(`the ${noun} ${member}`, pick(value)[member], before[member], after[member]);
+      return condition;
+    });
+  }
+  return { before, save };
 }
 
 /** @param {string} name */
 export async function editRules(name) {
-  const [before, placeholder] = [(await readOptions(name)).options.rules, '{"solvent": "balance >= 0"}'];
+  const { before, save } = await editOptions(name, "rule", ({ rules }) => rules ?? {});
+  const [text, placeholder] = [Object.keys(before).length ? JSON.stringify(before, null, 2) : "", '{"solvent": "balance >= 0"}'];
   ask(`Rules of ${name}`,
-    labelled("Conditions that every write must meet, by name",
-      h("textarea", { name: "rules", rows: 8, placeholder }, before && JSON.stringify(before, null, 2))),
-    submit("Save"), async ({ rules }) => {
-      const { options, change } = await readOptions(name);
-      await change("PATCH", { ruleChanges: edits("rule", before ?? {}, JSON.parse(rules.trim() || "null") ?? {}, options.rules ?? {}) });
-    });
+    labelled("Conditions that every write must meet, by name", h("textarea", { name: "rules", rows: 8, placeholder }, text)),
+    submit("Save"), ({ rules }) => save(JSON.parse(rules.trim() || "null") ?? {}, (ruleChanges) => ({ ruleChanges })));
 }
 
 /** @param {string} name @param {Action} changed */
 export async function editQuotas(name, changed) {
-  const { maxBytes, maxPartitionBytes } = (await readOptions(name)).options;
+  const { before, save } = await editOptions(name, "quota", ({ maxBytes, maxPartitionBytes }) => ({ maxBytes, maxPartitionBytes }));
   ask(`Quotas of ${name}`, [
-    amount("Whole collection (bytes)", "total", "No limit", maxBytes),
-    amount("Documents of each id (bytes)", "each", "No limit", maxPartitionBytes),
+    amount("Whole collection (bytes)", "total", "No limit", Number(before.maxBytes) || undefined),
+    amount("Documents of each id (bytes)", "each", "No limit", Number(before.maxPartitionBytes) || undefined),
   ], submit("Save"), async ({ total, each }) => {
-    const after = { maxBytes: Number(total) || undefined, maxPartitionBytes: Number(each) || undefined };
-    const { options, change } = await readOptions(name);
-    await change("PATCH", edits("quota", { maxBytes, maxPartitionBytes }, after, options));
+    await save({ maxBytes: Number(total) || undefined, maxPartitionBytes: Number(each) || undefined });
     changed();
   });
 }
 
-/** Deletes what is at `path`, unless it is no longer what the user saw. @param {string} path @param {{ name: string }} shown */
-async function deleteShown(path, shown) {
-  // A repeated request waits for the deletion that the first one began.
-  const current = await admin("GET", path).catch((error) => (hasStatus(error, 404) ? shown : Promise.reject(error)));
-  checkUnchanged(shown.name, current, shown);
-  await admin("DELETE", path);
+/** The condition that the index or reference is the one that the user saw. @param {string} at @param {{ name: string }} shown */
+async function ifShown(at, shown) {
+  // No definition has this ETag. A deletion is still sent, and waits for one that has begun.
+  const gone = { value: shown, condition: { "if-match": '"0"' } };
+  const { value, condition } = await read(at).catch((error) => (hasStatus(error, 404) ? gone : Promise.reject(error)));
+  checkUnchanged(shown.name, value, shown);
+  return condition;
 }
+
+/** @param {string} noun @param {string} effect @param {string} base @param {{ name: string }} shown @param {Action} done */
+const deleteButton = (noun, effect, base, shown, done) => button("Delete…", () => {
+  const [at, change] = [`${base}/${shown.name}`, changer()];
+  ask(`Delete ${noun} ${shown.name}?`, effect, submit("Delete", "danger"), () => change("DELETE", at, undefined, () => ifShown(at, shown)).finally(done));
+});
 
 /** @param {string} name */
 export async function deleteCollection(name) {
-  const { change } = await readOptions(name);
+  const [{ condition }, change] = [await read(path(name)), changer()];
   const content = [h("p", {}, "All its documents are deleted permanently."), field(`Type ${name} to confirm`, "typed")];
   ask(`Delete ${name}?`, content, submit("Delete collection", "danger"), async ({ typed }) => {
     if (typed !== name) throw new Error("The name does not match.");
-    await change("DELETE");
+    await change("DELETE", path(name), undefined, () => condition);
     toast(`Deleted ${name}`);
     go("#documents");
   });
@@ -158,14 +173,13 @@ async function whenReady(index, action) {
 /** @param {string} collection @param {Action} [created] Called again when the index is ready. @param {Suggestion} suggestion Fills in the form. */
 export async function showIndexes(collection, created, { suggestedIndex: suggested, suggestedName, caveat } = {}) {
   const base = `${path(collection)}/indexes`;
-  const list = div("card");
+  const [list, change] = [div("card"), changer()];
   /** @param {Index} index @param {number} at @param {Index[]} all */
   const row = async ({ name, fields, unique, scope, where, state, operation }, at, all) => [
     name, div("wrap", code(fields.map(spelled).join(", "), where && ` where ${where}`), unique && " (unique)",
       scope !== "collection" && ` (${scope})`),
     [badge(state), state !== "ready" && div("muted wrap", await waits(operation))],
-    button("Delete…", () => ask(`Delete index ${name}?`, "Queries that need it will fail.", submit("Delete", "danger"),
-      () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
+    deleteButton("index", "Queries that need it will fail.", base, all[at], load),
   ];
   async function load() {
     const rows = await Promise.all((await admin("GET", base)).items.map(row));
@@ -191,7 +205,7 @@ export async function showIndexes(collection, created, { suggestedIndex: suggest
     // A suggested name may have a colon or a comma.
     const parsed = fields === offered ? suggested?.fields : split(fields).map(parseField);
     const definition = { fields: parsed, unique: Boolean(unique), scope, where: where || undefined };
-    const index = await admin("PUT", `${base}/${encodeURIComponent(name)}`, definition);
+    const index = await change("PUT", `${base}/${encodeURIComponent(name)}`, definition, () => IF_ABSENT);
     toast(index.state === "ready" ? `${name} is ready.` : `Building ${name}. ${unique ? "It may accept duplicates until it is ready." : "Operations shows the progress."}`);
     if (index.warnings) dialog(`Warnings about ${name}`, index.warnings.map(warning));
     created?.();
@@ -209,13 +223,12 @@ const ON_DELETE = [
 /** @param {string} collection */
 export async function showReferences(collection) {
   const base = `${path(collection)}/references`;
-  const list = div("card");
+  const [list, change] = [div("card"), changer()];
   /** @param {Reference} reference @param {number} at @param {Reference[]} all */
   const row = async ({ name, field: source, to, onDelete, enforceAtOnce, state, operation }, at, all) => [
     name, div("wrap", code(`${source} → ${to}`), onDelete && ` (${onDelete})`),
     [badge(state), enforceAtOnce && " enforced for new writes", state === "checking" && div("muted wrap", await waits(operation))],
-    button("Delete…", () => ask(`Delete reference ${name}?`, "It is no longer enforced, and reads that expand it will fail.",
-      submit("Delete", "danger"), () => deleteShown(`${base}/${name}`, all[at]).finally(load))),
+    deleteButton("reference", "It is no longer enforced, and reads that expand it will fail.", base, all[at], load),
   ];
   /** @type {Reference[]} */
   let shown = [];
@@ -234,10 +247,8 @@ export async function showReferences(collection) {
     choice("When a target is deleted", "onDelete", ON_DELETE),
   ], submit("Create reference"), async ({ name, onDelete, ...definition }) => {
     // A PUT changes the action of an existing reference.
-    const action = (/** @type {Reference[]} */ all) => all.filter((one) => one.name === name).map((one) => one.onDelete ?? "")[0];
-    const current = action((await admin("GET", base)).items);
-    if (current !== undefined) checkUnchanged(name, current, action(shown), onDelete);
-    const { state, warnings } = await admin("PUT", `${base}/${encodeURIComponent(name)}`, { ...definition, onDelete: onDelete || undefined });
+    const [at, old] = [`${base}/${encodeURIComponent(name)}`, shown.find((one) => one.name === name)];
+    const { state, warnings } = await change("PUT", at, { ...definition, onDelete: onDelete || undefined }, () => (old ? ifShown(at, old) : IF_ABSENT));
     toast(state === "checking" ? `Checking ${name}. References lists any orphans.` : `${name} is ${state}.`);
     if (warnings) dialog(`Warnings about ${name}`, warnings.map(warning));
   });

@@ -5,18 +5,27 @@ import { nodeButton } from "./shards.js";
 import {
   ask, badge, button, bytes, card, code, dialog, div, duration, field, h, heading, muted, patch, plural, submit, table, time,
 } from "./ui.js";
-import { checkUnchanged } from "./writes.js";
+import { changer } from "./writes.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";
 
+/** The change is made only if the cluster is still as `expected`. @param {string} path @param {unknown} expected */
+const ifStill = (path, expected) => `${path}?expect=${expected}`;
+
 /** @param {string} path */
-const post = (path) => admin("POST", path).then(refresh);
+const ifSameNodes = (path) => ifStill(path, live.cluster && members(live.cluster).map(({ id }) => id));
+
+/** @param {string} path @param {Changer} change @param {object} [body] */
+const post = (path, change = changer(), body) => change("POST", path, body).then(refresh);
 
 /** @param {string} verb @param {string} object @param {string} effect @param {string} path */
 function confirmed(verb, object, effect, path) {
   const title = `${verb} ${object}`;
-  const confirm = () => ask(`${title}?`, h("p", {}, effect), submit(title, "danger"), () => post(path));
+  function confirm() {
+    const change = changer();
+    ask(`${title}?`, h("p", {}, effect), submit(title, "danger"), () => post(path, change));
+  }
   return button(`${verb}…`, confirm, { "aria-label": title });
 }
 
@@ -64,8 +73,8 @@ function operationRow(operation) {
     ],
     [time(startedMs), muted(` · ${duration((endedMs ?? Date.now()) - startedMs)}`)],
     isOpen(operation) && may("admin") && div("row",
-      button(toggle, () => post(`${path}:${toggle.toLowerCase()}`)),
-      kind !== "time" && confirmed("Cancel", `operation ${id}`, effect, `${path}:cancel`)),
+      button(toggle, () => post(ifStill(`${path}:${toggle.toLowerCase()}`, state))),
+      kind !== "time" && confirmed("Cancel", `operation ${id}`, effect, ifStill(`${path}:cancel`, state))),
   ];
 }
 
@@ -88,9 +97,9 @@ function nodeRow({ id, state, addr, replicas }) {
   const [name, path] = [`node ${id}`, `nodes/${id}`];
   return [nodeButton(id), badge(state), code(addr), replicas, div("row",
     state === "draining"
-      ? button("Undrain", () => post(`${path}:undrain`), { "aria-label": `Undrain ${name}` })
-      : confirmed("Drain", name, "Its replicas move to the other nodes while requests continue.", `${path}:drain`),
-    confirmed("Remove", name, "The node is drained and leaves the cluster permanently.", `${path}:remove`))];
+      ? button("Undrain", () => post(ifSameNodes(`${path}:undrain`)), { "aria-label": `Undrain ${name}` })
+      : confirmed("Drain", name, "Its replicas move to the other nodes while requests continue.", ifSameNodes(`${path}:drain`)),
+    confirmed("Remove", name, "The node is drained and leaves the cluster permanently.", ifSameNodes(`${path}:remove`)))];
 }
 
 async function planRebalance() {
@@ -99,23 +108,21 @@ async function planRebalance() {
   if (!plan.moves.length && !plan.transfers) return dialog("Rebalance plan", "The cluster is already balanced.");
   const shares = plan.nodes.map(({ id, before, after }) =>
     [`Node ${id}`, `${before.replicas} → ${after.replicas}`, `${before.leaders} → ${after.leaders}`]);
+  const [path, change] = [ifSameNodes("rebalances"), changer()];
   ask("Rebalance plan", [
     h("p", {}, `${plural(plan.moves.length, "move")} (${bytes(plan.bytes)}), ${plural(plan.transfers, "leader transfer")}.`),
     div("card", table("Result", ["Node", "Replicas", "Shards led"], shares)),
     moveTable(plan.moves),
-  ], submit("Start rebalance"), () => post("rebalances"));
+  ], submit("Start rebalance"), () => post(path, change));
 }
 
 function setReplicas() {
   const count = { type: "number", min: 1, max: 7, required: true, value: live.cluster?.replicationFactor };
+  const change = changer();
   ask("Change the replica count", [
     h("p", {}, "3 replicas survive the loss of one node, and 5 the loss of two. Requests continue meanwhile."),
     field("Replicas of each shard", "replicas", count),
-  ], submit("Set replicas"), async (values) => {
-    const replicas = Number(values.replicas);
-    checkUnchanged("the replica count", (await admin("GET", "cluster")).replicationFactor, count.value, replicas);
-    await admin("POST", "cluster:setReplicas", { replicas }).then(refresh);
-  });
+  ], submit("Set replicas"), ({ replicas }) => post(ifStill("cluster:setReplicas", count.value), change, { replicas: Number(replicas) }));
 }
 
 /** @type {Page} */

@@ -1,9 +1,10 @@
 // The tokens page: lists, creates and revokes bearer tokens.
-import { admin, hasStatus, session } from "./api.js";
+import { admin, hasStatus, query, session } from "./api.js";
 import {
-  amount, ask, badge, button, caution, checkbox, code, copyable, dialog, div, field, form, h, heading, muted, patch, replace, submit, table, time, toast,
+  amount, ask, badge, button, caution, checkbox, code, copyable, dialog, div, field, form, h, heading, message, muted, patch, replace, submit, table, time,
+  toast,
 } from "./ui.js";
-import { checkUnchanged } from "./writes.js";
+import { changer } from "./writes.js";
 
 const RIGHTS = ["read", "write", "admin", "monitor", "backup", "schema"];
 
@@ -16,18 +17,19 @@ export function showSecret(token) {
 
 /** @param {Action} changed */
 function createToken(changed) {
+  const change = changer();
   const element = dialog("New token", form(
     async (values) => {
-      const { token } = await admin("POST", "tokens", {
+      const { token } = await change("POST", "tokens", {
         name: values.name,
         rights: RIGHTS.filter((right) => values[right]),
         collections: values.collections.match(/[^\s,]+/g) ?? undefined,
         partition: values.partition || undefined,
         ttl: values.days ? `${values.days}d` : undefined,
-      }).catch(async (error) => {
+      }).catch(async (/** @type {unknown} */ error) => {
         if (!hasStatus(error, 409)) throw error;
         await changed();
-        throw new Error(`${error.message}. If its secret never reached you, revoke it and create it again.`, { cause: error });
+        throw new Error(`${message(error)}. If its secret never reached you, revoke it and create it again.`, { cause: error });
       });
       element.close();
       showSecret(token);
@@ -46,16 +48,17 @@ function createToken(changed) {
 /** @param {Token} token @param {Action} changed */
 function tokenRow({ name, rights, collections, partition, created, expires, source }, changed) {
   const effect = name === session.identity?.name ? "You are signed in with this token." : "Its users lose access within seconds.";
-  const revoke = () => ask(`Revoke ${name}?`, effect, submit("Revoke", "danger"), async () => {
-    /** @type {Token[]} */
-    const all = (await admin("GET", "tokens")).items;
-    const current = all.find((token) => token.name === name);
-    if (current?.created !== created) await changed();
-    if (current) checkUnchanged(`the token ${name}`, current.created, created);
-    await admin("DELETE", `tokens/${encodeURIComponent(name)}`);
-    toast(`Revoked ${name}`);
-    await changed();
-  });
+  function revoke() {
+    const change = changer();
+    ask(`Revoke ${name}?`, effect, submit("Revoke", "danger"), async () => {
+      await change("DELETE", `tokens/${encodeURIComponent(name)}?${query({ expect: created })}`).catch(async (/** @type {unknown} */ error) => {
+        if (hasStatus(error, 404, 412)) await changed();
+        throw error;
+      });
+      toast(`Revoked ${name}`);
+      await changed();
+    });
+  }
   return [
     h("b", {}, name),
     div("row", rights.map((right) => badge("", right))),

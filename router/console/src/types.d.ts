@@ -12,6 +12,7 @@ interface Polled<T> { value?: T; error: string; poll(): Promise<void> }
 /** Renders a page into `root`. The signal is aborted when the user leaves it. */
 type Page = (root: HTMLElement, params: URLSearchParams, signal: AbortSignal) => void | Promise<void>;
 
+type Changer = (method: string, path: string, body?: object, condition?: () => Values | Promise<Values>) => ReturnType<typeof JSON.parse>;
 interface Call { method: string; path: string; headers?: Record<string, string>; body?: string }
 interface Answer { response: Response; text: string }
 /** A write whose outcome is unknown. `warned` is set once the user has agreed to go on with another. */

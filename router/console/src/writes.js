@@ -1,5 +1,5 @@
 // Keeps a write from being applied twice, and from undoing somebody else's.
-import { ApiError, hasStatus } from "./api.js";
+import { admin, ApiError, hasStatus } from "./api.js";
 import { ask, caution, submit } from "./ui.js";
 
 /** The cluster keeps a key for at least an hour. */
@@ -60,11 +60,31 @@ export function writer(name) {
   };
 }
 
+/**
+ * Sends the admin changes of one form. Until its outcome is known, a change is repeated with its first key and condition.
+ * @returns {Changer}
+ */
+export function changer() {
+  let [unsettled, headers] = ["", {}];
+  return async (method, path, body, condition) => {
+    const content = JSON.stringify([method, path, body]);
+    if (content !== unsettled) [headers, unsettled] = [{ "idempotency-key": randomId(), ...(await condition?.()) }, content];
+    try {
+      const result = await admin(method, path, body, headers);
+      unsettled = "";
+      return result;
+    } catch (error) {
+      if (hasStatus(error, 404, 409, 412)) unsettled = "";
+      throw error;
+    }
+  };
+}
+
 /** A build changes a definition's state by itself. @param {unknown} value */
 const essence = (value) => JSON.stringify(value instanceof Object ? { ...value, state: undefined } : value ?? null);
 
 /**
- * A dialog that changes a definition reads it again just before, and compares.
+ * Lets a dialog take a newer ETag, if what it has shown is still so.
  * @param {string} what @param {unknown} current @param {unknown[]} expected What the dialog showed, or is about to write.
  */
 export function checkUnchanged(what, current, ...expected) {

@@ -3,6 +3,7 @@
 pub mod confirm;
 pub mod definitions;
 pub mod diagnostics;
+mod guard;
 pub mod health;
 pub mod indexes;
 pub mod markers;
@@ -26,12 +27,12 @@ use borough_proto::{ClusterMap, wire};
 use borough_query::language::rules::{define_in, validate_rules_for};
 use http::{Method, StatusCode};
 use tokio::sync::MutexGuard;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::guard::{Condition, Guard};
 use super::call::Call;
-use super::preconditions::check_collection;
+use super::preconditions::{check_definition, show_definition, version_of};
 use super::query::advising_reader;
-use crate::http::answer::{empty, json, json_value, put_etag};
+use crate::http::answer::{empty, json, json_value};
 use crate::http::headers::Conditions;
 use crate::http::query::{Param, Query};
 use crate::http::refusal::Refusal;
@@ -74,22 +75,12 @@ pub async fn one(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Respons
 
 async fn show(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
     let (info, map) = (call.collection(name).await?, call.map().await?);
-    let (mut conditions, version) = (Conditions::read(&call.head.headers)?, version_of(&info, &map));
-    let mut response = if conditions.not_modified(version) {
-        empty(StatusCode::NOT_MODIFIED)
-    } else {
-        json_value(StatusCode::OK, &Collection::new(&info, &map))
-    };
-    conditions.if_none_match = None;
-    check_collection(&conditions, name, Some(version))?;
-    put_etag(response.headers_mut(), version);
-    Ok(response)
-}
-
-/// Differs if the options differ, and from that of an earlier collection of this name.
-fn version_of(info: &wire::CollectionInfo, map: &ClusterMap) -> u64 {
-    let options = serde_json::to_vec(&Collection::new(info, map)).unwrap_or_default();
-    xxh3_64_with_seed(&options, info.id.into())
+    show_definition(
+        &call.head.headers,
+        &format!("collection {name:?}"),
+        info.id,
+        &Collection::new(&info, &map),
+    )
 }
 
 /// Such a `PUT` keeps the other options, so that setting a feed, a quota or rules never drops a default time to live.
@@ -158,39 +149,38 @@ async fn put(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, R
         with_options(&wire::CollectionInfo { name: name.to_owned(), ..Default::default() }, &options)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     confirm::name_is_free(call, name).await?;
-    let guard = check_preconditions(call, name).await?;
+    let (mut guard, turn) = begin(call, name, &body).await?;
     if has_extras(&options) {
         call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     }
     check_options(call, name, &options).await?;
     let existing = call.app.forwarder.watch().map().collection(name).cloned();
     let (status, info) = match existing.as_ref().filter(|_| has_only_extras(&options)) {
-        Some(info) => patch_info(call, info, &options).await?,
-        None => put_info(call, wanted, None).await?,
+        Some(info) => patch_info(call, &mut guard, info, &options).await?,
+        None => put_info(call, &mut guard, wanted, None).await?,
     };
-    let response = finish(call, status, &info, &options, warnings).await?;
-    drop(guard);
+    let response = finish(call, &mut guard, status, &info, &options, warnings).await?;
+    drop(turn);
     confirm_options(call, name).await.map(|()| response)
 }
 
 async fn patch(call: &Call<'_>, body: &mut Body, name: &str) -> Result<Response, Refusal> {
-    let mut options: CollectionPatch =
-        call.parse(&call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?).await?;
+    let body = call.body(body, DOCUMENT_BYTES_MAX, &[MERGE_PATCH, "application/json"]).await?;
+    let mut options: CollectionPatch = call.parse(&body).await?;
     check_rule_changes(&options)?;
-    let conditions = Conditions::read(&call.head.headers)?;
     let warnings = Box::pin(doubt_rules(call, name, &options)).await;
     // Below data format 8 the catalog cannot merge rules, so this router does, one request at a time.
-    let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
+    let turn = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
     let current = call.collection(name).await?;
-    check_collection(&conditions, name, Some(version_of(&current, &*call.map().await?)))?;
+    let mut guard = Guard::new(call, &body, condition(call, name)?).await?;
     if !options.rule_changes.is_empty() {
         options.resolve_rules(current.rules_by_name());
     }
     check_options(call, name, &options).await?;
     check_feed(&*call.map().await?, &current, &options)?;
-    let (status, info) = patch_info(call, &current, &options).await?;
-    drop(guard);
-    let response = finish(call, status, &info, &options, warnings).await?;
+    let (status, info) = patch_info(call, &mut guard, &current, &options).await?;
+    drop(turn);
+    let response = finish(call, &mut guard, status, &info, &options, warnings).await?;
     confirm_options(call, name).await.map(|()| response)
 }
 
@@ -256,6 +246,7 @@ async fn check_options(call: &Call<'_>, name: &str, options: &CollectionPatch) -
 /// Sets `changes`, which the catalog keeps apart from `info`, and waits for the shards.
 async fn finish(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     status: StatusCode,
     info: &wire::CollectionInfo,
     options: &CollectionPatch,
@@ -265,7 +256,7 @@ async fn finish(
         confirm_quotas(call, info).await?;
     }
     if let Some(changes) = options.changes {
-        set_changes(call, info, changes.map(|changes| changes.images.into())).await?;
+        set_changes(call, guard, info, changes.map(|changes| changes.images.into())).await?;
     }
     let mut details = Collection::new(info, &call.app.forwarder.watch().map());
     details.warnings = warnings;
@@ -274,6 +265,7 @@ async fn finish(
 
 async fn patch_info(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     current: &wire::CollectionInfo,
     options: &CollectionPatch,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
@@ -281,7 +273,7 @@ async fn patch_info(
         return Ok((StatusCode::OK, current.clone()));
     }
     let (info, kept) = patched(current, options)?;
-    put_info(call, info, Some(kept)).await
+    put_info(call, guard, info, Some(kept)).await
 }
 
 /// What the catalog must be sent to patch `current`.
@@ -317,18 +309,24 @@ fn define_rules(map: &ClusterMap, info: &mut wire::CollectionInfo) {
 
 async fn put_info(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     mut info: wire::CollectionInfo,
     kept: Option<wire::KeptOptions>,
 ) -> Result<(StatusCode, wire::CollectionInfo), Refusal> {
     if info.rules.is_some() {
         define_rules(&*call.map().await?, &mut info);
     }
-    let reply = call.app.cluster.put_collection(info.clone(), kept, call.deadline).await?;
+    let put = |guard| call.app.cluster.put_collection(info.clone(), kept.clone(), guard, call.deadline);
+    let reply = guard.send(call, put).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
     reached(call, reply.epoch).await?;
-    Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, reply.collection.unwrap_or(info)))
+    // The catalog does not keep the collection for a repeated request.
+    let stored = reply
+        .collection
+        .or_else(|| call.app.forwarder.watch().map().collection(&info.name).map(|own| (**own).clone()));
+    Ok((if reply.created { StatusCode::CREATED } else { StatusCode::OK }, stored.unwrap_or(info)))
 }
 
 /// A router or a leader that is cut off with a shard would go on writing with the old options.
@@ -354,14 +352,16 @@ fn unconfirmed(error: &dyn std::fmt::Display) -> Refusal {
 /// Returns once every shard has the setting.
 async fn set_changes(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     info: &wire::CollectionInfo,
     images: Option<wire::Images>,
 ) -> Result<(), Refusal> {
-    if images.is_none() && call.map().await?.changes_of(info.id).is_none() {
+    if images.is_none() && !guard.may_repeat && call.map().await?.changes_of(info.id).is_none() {
         return Ok(());
     }
     let change = wire::SetChanges { collection: info.id, images: images.map(Into::into) };
-    let reply = call.app.cluster.record_changes(change, call.deadline).await?;
+    let reply =
+        guard.send(call, |guard| call.app.cluster.record_changes(change, guard, call.deadline)).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused).field("changes"));
     }
@@ -376,8 +376,9 @@ async fn confirm_feeds(call: &Call<'_>) -> Result<(), Refusal> {
 }
 
 async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
-    let (guard, subject) = (check_preconditions(call, name).await?, unconfirmed::collection(name));
-    let reply = call.app.cluster.delete_collection(name, call.deadline).await?;
+    let ((mut guard, turn), subject) = (begin(call, name, &[]).await?, unconfirmed::collection(name));
+    let reply =
+        guard.send(call, |guard| call.app.cluster.delete_collection(name, guard, call.deadline)).await?;
     if !reply.refused.is_empty() {
         return Err(Refusal::new(ProblemType::Conflict, reply.refused));
     }
@@ -387,7 +388,7 @@ async fn delete(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
         return Err(nothing_to_delete(name));
     }
     seen?;
-    drop(guard);
+    drop(turn);
     confirm::changes(call, &subject).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
@@ -396,20 +397,32 @@ fn nothing_to_delete(name: &str) -> Refusal {
     Refusal::new(ProblemType::CollectionNotFound, format!("there is no collection {name:?}"))
 }
 
-/// Evaluates the request's preconditions, if any. Hold the guard until the map includes the change.
-async fn check_preconditions<'a>(call: &Call<'a>, name: &str) -> Result<Option<MutexGuard<'a, ()>>, Refusal> {
+/// Evaluates the request's preconditions, if any. Hold the turn until the map includes the change.
+async fn begin<'a>(
+    call: &Call<'a>,
+    name: &str,
+    body: &[u8],
+) -> Result<(Guard<'static>, Option<MutexGuard<'a, ()>>), Refusal> {
+    let (condition, mut turn) = (condition(call, name)?, None);
+    if condition.is_some() {
+        turn = Some(call.app.catalog.begin_change(call.arrived, call.deadline).await?);
+    }
+    Ok((Guard::new(call, body, condition).await?, turn))
+}
+
+fn condition(call: &Call<'_>, name: &str) -> Result<Option<Condition<'static>>, Refusal> {
     let conditions = Conditions::read(&call.head.headers)?;
     if conditions.is_empty() {
         return Ok(None);
     }
-    let guard = call.app.catalog.begin_change(call.arrived, call.deadline).await?;
-    let map = call.map().await?;
-    let version = map.collection(name).map(|info| version_of(info, &map));
-    if version.is_none() && call.head.method == Method::DELETE {
-        return Err(nothing_to_delete(name));
-    }
-    check_collection(&conditions, name, version)?;
-    Ok(Some(guard))
+    let (name, deletes) = (name.to_owned(), call.head.method == Method::DELETE);
+    Ok(Some(Box::new(move |map| {
+        let version = map.collection(&name).map(|info| version_of(info.id, &Collection::new(info, map)));
+        if version.is_none() && deletes {
+            return Err(nothing_to_delete(&name));
+        }
+        check_definition(&conditions, &format!("collection {name:?}"), version)
+    })))
 }
 
 /// Waits until this router's map includes the change, so that the caller's next request here sees it.

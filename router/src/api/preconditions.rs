@@ -1,16 +1,16 @@
-//! `If-Match` and `If-None-Match` on collections, and on resources without an `ETag`: lists, status pages and POST targets.
+//! `If-Match` and `If-None-Match` on definitions, and on resources without an `ETag`: lists, status pages and POST targets.
 //!
 //! A precondition is evaluated or rejected, never ignored (RFC 9110 §13.2.1). No entity tag matches a resource without
 //! one, and `*` tests whether it exists.
-//!
-//! The router checks these preconditions, so a check is not atomic across routers. Checking them in the
-//! catalog would make the replicas of old and new releases apply an entry differently (I5).
 
 use axum::response::Response;
 use borough_proto::rest::error::ProblemType;
 use http::header::{CONTENT_TYPE, ETAG, IF_MATCH, IF_NONE_MATCH};
 use http::{HeaderMap, StatusCode};
+use serde::Serialize;
+use xxhash_rust::xxh3::xxh3_64;
 
+use crate::http::answer::{empty, json_value, put_etag};
 use crate::http::headers::{Conditions, Tags};
 use crate::http::refusal::Refusal;
 
@@ -43,21 +43,46 @@ pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Evaluates the preconditions of a change to a collection, which has a `version` if it exists.
+/// The version of a collection, index or reference. The upper half is its `id`, which no later one of its name has. The
+/// console relies on that.
+pub fn version_of(id: u32, shown: &impl Serialize) -> u64 {
+    (u64::from(id) << 32) | (xxh3_64(&serde_json::to_vec(shown).unwrap_or_default()) >> 32)
+}
+
+/// The response to a read of the definition that messages call `label`.
 ///
-/// The router evaluates them before it asks the catalog for the change, so two requests that race through
-/// different routers can both pass.
+/// # Errors
+/// 400 or 412 naming the header.
+pub fn show_definition(
+    headers: &HeaderMap,
+    label: &str,
+    id: u32,
+    shown: &impl Serialize,
+) -> Result<Response, Refusal> {
+    let (mut conditions, version) = (Conditions::read(headers)?, version_of(id, shown));
+    let mut response = if conditions.not_modified(version) {
+        empty(StatusCode::NOT_MODIFIED)
+    } else {
+        json_value(StatusCode::OK, shown)
+    };
+    conditions.if_none_match = None;
+    check_definition(&conditions, label, Some(version))?;
+    put_etag(response.headers_mut(), version);
+    Ok(response)
+}
+
+/// Evaluates the preconditions of a change to a definition, which has a `version` if it exists.
 ///
 /// # Errors
 /// 412 naming the header.
-pub fn check_collection(conditions: &Conditions, name: &str, version: Option<u64>) -> Result<(), Refusal> {
+pub fn check_definition(conditions: &Conditions, label: &str, version: Option<u64>) -> Result<(), Refusal> {
     let (header, state) = match version {
         None if conditions.if_match.is_some() => ("if-match", "does not exist"),
         Some(version) if conditions.read_fails(version) => ("if-match", "has changed since it was read"),
         Some(version) if conditions.not_modified(version) => ("if-none-match", "already exists"),
         None | Some(_) => return Ok(()),
     };
-    Err(Refusal::new(ProblemType::PreconditionFailed, format!("collection {name:?} {state}")).field(header))
+    Err(Refusal::new(ProblemType::PreconditionFailed, format!("{label} {state}")).field(header))
 }
 
 /// Evaluates the preconditions of a change to something that must exist, such as a token.

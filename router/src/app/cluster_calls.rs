@@ -8,6 +8,7 @@ use borough_net::backoff::Backoff;
 use borough_net::exchange::Forwarder;
 use borough_net::exchange::channel::{ChannelSettings, cluster_client, met_expired_certificate};
 use borough_net::exchange::fence::{FencedChannel, Headers};
+use borough_net::exchange::guard::request as guarded;
 use borough_net::exchange::local::OWN_ADDRESS;
 use borough_proto::health::conditions::LOST_QUORUM_REMEDY;
 use borough_proto::rest::error::{Outcome, ProblemType};
@@ -59,11 +60,13 @@ impl ClusterCalls {
         &self,
         info: wire::CollectionInfo,
         kept: Option<wire::KeptOptions>,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::PutCollectionReply, Refusal> {
         let request = wire::PutCollectionRequest { collection: Some(info), kept };
-        let call =
-            async |channel: FencedChannel| cluster_client(channel).put_collection(request.clone()).await;
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).put_collection(guarded(request.clone(), guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -74,9 +77,12 @@ impl ClusterCalls {
     pub async fn record_changes(
         &self,
         change: wire::SetChanges,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
-        let call = async |channel: FencedChannel| cluster_client(channel).record_changes(change).await;
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).record_changes(guarded(change, guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -87,11 +93,13 @@ impl ClusterCalls {
     pub async fn delete_collection(
         &self,
         name: &str,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::DeleteCollectionReply, Refusal> {
         let request = wire::DeleteCollectionRequest { name: name.to_owned() };
-        let call =
-            async |channel: FencedChannel| cluster_client(channel).delete_collection(request.clone()).await;
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).delete_collection(guarded(request.clone(), guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -102,9 +110,12 @@ impl ClusterCalls {
     pub async fn change_index(
         &self,
         change: wire::IndexChange,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
-        let call = async |channel: FencedChannel| cluster_client(channel).change_index(change.clone()).await;
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).change_index(guarded(change.clone(), guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -115,10 +126,12 @@ impl ClusterCalls {
     pub async fn change_definitions(
         &self,
         batch: wire::CatalogBatch,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::CatalogReply, Refusal> {
-        let call =
-            async |channel: FencedChannel| cluster_client(channel).change_definitions(batch.clone()).await;
+        let call = async |channel: FencedChannel| {
+            cluster_client(channel).change_definitions(guarded(batch.clone(), guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -127,7 +140,12 @@ impl ClusterCalls {
     ///
     /// # Errors
     /// 404, 409, 503, or 504 when the outcome is not known.
-    pub async fn operate(&self, call: Call, deadline: Instant) -> Result<wire::OperateReply, Refusal> {
+    pub async fn operate(
+        &self,
+        call: Call,
+        guard: Option<wire::Guard>,
+        deadline: Instant,
+    ) -> Result<wire::OperateReply, Refusal> {
         let changes = !matches!(
             call,
             Call::Get(_)
@@ -139,7 +157,7 @@ impl ClusterCalls {
         let ask = async |channel: FencedChannel| {
             // An attempt that times out is dropped, and stays counted.
             in_doubt.fetch_add(1, Ordering::Relaxed);
-            let reply = cluster_client(channel).operate(request).await;
+            let reply = cluster_client(channel).operate(guarded(request, guard)).await;
             if !reply.as_ref().is_err_and(maybe_done) {
                 in_doubt.fetch_sub(1, Ordering::Relaxed);
             }
@@ -147,6 +165,7 @@ impl ClusterCalls {
         };
         let reply = self.call(changes, deadline, ask).await?;
         let kind = match reply.result() {
+            OperateResult::OutdatedGuard => ProblemType::PreconditionFailed,
             OperateResult::NotFound => ProblemType::NotFound,
             OperateResult::Refused if matches!(call, Call::RaiseFormat(_)) => ProblemType::OutdatedNode,
             OperateResult::Refused => ProblemType::Conflict,
@@ -197,10 +216,13 @@ impl ClusterCalls {
     pub async fn change_security(
         &self,
         action: wire::security_change::Action,
+        guard: Option<wire::Guard>,
         deadline: Instant,
     ) -> Result<wire::SecurityReply, Refusal> {
         let change = wire::SecurityChange { action: Some(action) };
-        let call = async |channel: FencedChannel| AccessClient::new(channel).change(change.clone()).await;
+        let call = async |channel: FencedChannel| {
+            AccessClient::new(channel).change(guarded(change.clone(), guard)).await
+        };
         self.call(true, deadline, call).await
     }
 
@@ -290,6 +312,8 @@ fn refused(status: &Status, tainted: bool) -> Result<(), Refusal> {
         Code::InvalidArgument => ProblemType::BadRequest,
         Code::AlreadyExists | Code::FailedPrecondition => ProblemType::Conflict,
         Code::NotFound => ProblemType::NotFound,
+        // The map does not have the epoch of the call's guard.
+        Code::Aborted => ProblemType::PreconditionFailed,
         Code::ResourceExhausted => ProblemType::Overloaded,
         _ => return Ok(()),
     };

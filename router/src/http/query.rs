@@ -26,6 +26,7 @@ pub enum Param {
     Reverse,
     ValidateOnly,
     Force,
+    Expect,
     Collections,
     /// Where it is allowed, unknown parameters are fields to compare.
     Filter,
@@ -53,6 +54,7 @@ impl Param {
             Self::Reverse => "reverse",
             Self::ValidateOnly => "validateOnly",
             Self::Force => "force",
+            Self::Expect => "expect",
             Self::Collections => "collections",
             Self::Filter => "filter",
             Self::OrderBy => "orderBy",
@@ -91,6 +93,8 @@ pub struct Query {
     pub validate_only: bool,
     /// Split a shard even if that would not help.
     pub force: bool,
+    /// The state in which an admin change must find its subject.
+    pub expect: Option<String>,
     /// Also list the collections that the caller may use.
     pub collections: bool,
     pub filter: String,
@@ -119,6 +123,7 @@ impl Default for Query {
             reverse: false,
             validate_only: false,
             force: false,
+            expect: None,
             collections: false,
             filter: String::new(),
             order_by: String::new(),
@@ -220,6 +225,7 @@ impl Query {
             Param::Full => self.full = boolean("full", &value)?,
             Param::Reverse => self.reverse = boolean("reverse", &value)?,
             Param::ValidateOnly => self.validate_only = boolean("validateOnly", &value)?,
+            Param::Expect => self.expect = Some(value),
             Param::Force => self.force = boolean("force", &value)?,
         }
         Ok(())

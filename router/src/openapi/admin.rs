@@ -12,7 +12,7 @@ use borough_proto::rest::http_api::{
 };
 
 use super::parameters::{
-    CollectionConditions, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly,
+    AdminKey, DefinitionConditions, Expect, Force, OfName, OfNumber, OfShard, Source, Timeout, ValidateOnly,
 };
 use super::problems::{BodyProblems, CallProblems, Problem};
 
@@ -73,10 +73,10 @@ fn upgrade_cluster() {}
 ///
 /// Requests continue meanwhile. Sending it again returns the same operation while that runs. 409 means that there are too
 /// few nodes, or that another count is being set.
-#[utoipa::path(post, path = "/admin/v1/cluster:setReplicas", operation_id = "setReplicas", tag = "admin", params(Timeout),
+#[utoipa::path(post, path = "/admin/v1/cluster:setReplicas", operation_id = "setReplicas", tag = "admin", params(Expect, AdminKey, Timeout),
     request_body(content = SetReplicas, example = json!({"replicas": 3})),
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
-        (status = 409, response = Problem), BodyProblems, CallProblems))]
+        (status = 409, response = Problem), BodyProblems, (status = 412, response = Problem), CallProblems))]
 fn set_replicas() {}
 
 /// Convert every node to a storage engine, one at a time
@@ -168,14 +168,14 @@ fn list_collections() {}
 fn get_collection() {}
 
 /// Create a collection or change its options; `sortKey` cannot be changed
-#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
+#[utoipa::path(put, path = "/admin/v1/collections/{name}", operation_id = "putCollection", tag = "admin", params(OfName, DefinitionConditions, AdminKey, Timeout),
     request_body(content = CollectionOptions, example = json!({"sortKey": true, "defaultTtl": "86400s", "requirePreconditions": false})),
     responses((status = 200, description = "Changed.", body = Collection), (status = 201, description = "Created.", body = Collection),
         (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
 fn put_collection() {}
 
 /// Change some of a collection's options, and keep the others
-#[utoipa::path(patch, path = "/admin/v1/collections/{name}", operation_id = "patchCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
+#[utoipa::path(patch, path = "/admin/v1/collections/{name}", operation_id = "patchCollection", tag = "admin", params(OfName, DefinitionConditions, AdminKey, Timeout),
     request_body(content = CollectionPatch, example = json!({"defaultTtl": "86400s"})),
     responses((status = 200, description = "All its options.", body = Collection), (status = 404, response = Problem),
         (status = 409, response = Problem), (status = 412, response = Problem), BodyProblems, CallProblems))]
@@ -185,7 +185,7 @@ fn patch_collection() {}
 ///
 /// A 504 with the outcome `applied` means that a shard is unavailable. The deletion then finishes by itself, and until
 /// it has, creating a collection of this name gets 503.
-#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, CollectionConditions, Timeout),
+#[utoipa::path(delete, path = "/admin/v1/collections/{name}", operation_id = "deleteCollection", tag = "admin", params(OfName, DefinitionConditions, AdminKey, Timeout),
     responses((status = 204, description = "Deleted."), (status = 412, response = Problem),
         (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
 fn delete_collection() {}
@@ -193,10 +193,10 @@ fn delete_collection() {}
 /// Spread replicas and leaders evenly over the nodes
 ///
 /// With `validateOnly=true` it only returns the plan.
-#[utoipa::path(post, path = "/admin/v1/rebalances", operation_id = "rebalance", tag = "admin", params(ValidateOnly, Timeout),
+#[utoipa::path(post, path = "/admin/v1/rebalances", operation_id = "rebalance", tag = "admin", params(ValidateOnly, Expect, AdminKey, Timeout),
     responses((status = 200, description = "The plan, with `validateOnly`.", body = RebalancePlan),
         (status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
-        (status = 409, response = Problem), CallProblems))]
+        (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn rebalance() {}
 
 /// List running and recently finished operations
@@ -210,40 +210,40 @@ fn list_operations() {}
 fn get_operation() {}
 
 /// Pause an operation
-#[utoipa::path(post, path = "/admin/v1/operations/{id}:pause", operation_id = "pauseOperation", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/operations/{id}:pause", operation_id = "pauseOperation", tag = "admin", params(OfNumber, Expect, AdminKey, Timeout),
     responses((status = 200, description = "Paused. Moves in progress finish; no new ones start.", body = OperationStatus),
-        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn pause_operation() {}
 
 /// Resume a paused operation
-#[utoipa::path(post, path = "/admin/v1/operations/{id}:resume", operation_id = "resumeOperation", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/operations/{id}:resume", operation_id = "resumeOperation", tag = "admin", params(OfNumber, Expect, AdminKey, Timeout),
     responses((status = 200, description = "Resumed.", body = OperationStatus),
-        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn resume_operation() {}
 
 /// Cancel an operation; finished moves stay and moves in progress are rolled back
-#[utoipa::path(post, path = "/admin/v1/operations/{id}:cancel", operation_id = "cancelOperation", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/operations/{id}:cancel", operation_id = "cancelOperation", tag = "admin", params(OfNumber, Expect, AdminKey, Timeout),
     responses((status = 200, description = "Cancellation has started.", body = OperationStatus),
-        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn cancel_operation() {}
 
 /// Move all replicas off a node; fails immediately if the other nodes cannot take them
-#[utoipa::path(post, path = "/admin/v1/nodes/{id}:drain", operation_id = "drainNode", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/nodes/{id}:drain", operation_id = "drainNode", tag = "admin", params(OfNumber, Expect, AdminKey, Timeout),
     responses((status = 202, description = "Started; `Location` is the operation.", body = OperationStatus),
-        (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn drain_node() {}
 
 /// Return a draining or drained node to service
-#[utoipa::path(post, path = "/admin/v1/nodes/{id}:undrain", operation_id = "undrainNode", tag = "admin", params(OfNumber, Timeout),
+#[utoipa::path(post, path = "/admin/v1/nodes/{id}:undrain", operation_id = "undrainNode", tag = "admin", params(OfNumber, Expect, AdminKey, Timeout),
     responses((status = 202, description = "The drain is being cancelled; `Location` is the operation.", body = OperationStatus),
-        (status = 204, description = "The node is in service."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 204, description = "The node is in service."), (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn undrain_node() {}
 
 /// Drain a node and remove it from the cluster permanently
 #[utoipa::path(post, path = "/admin/v1/nodes/{id}:remove", operation_id = "removeNode", tag = "admin",
-    params(OfNumber, ("force" = Option<bool>, Query, description = "Remove it even if that leaves fewer nodes than replicas."), Timeout),
+    params(OfNumber, ("force" = Option<bool>, Query, description = "Remove it even if that leaves fewer nodes than replicas."), Expect, AdminKey, Timeout),
     responses((status = 202, description = "Draining has started; `Location` is the operation.", body = OperationStatus),
-        (status = 204, description = "Removed."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+        (status = 204, description = "Removed."), (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn remove_node() {}
 
 /// Replace a shard with two new ones, each with half of its hash range

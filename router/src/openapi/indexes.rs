@@ -4,7 +4,7 @@
 
 use borough_proto::rest::http_api::{DefinitionBatch, DefinitionResults, Index, IndexDefinition, IndexList};
 
-use super::parameters::{OfIndex, OfName, Timeout};
+use super::parameters::{AdminKey, DefinitionConditions, OfIndex, OfName, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
 #[derive(utoipa::OpenApi)]
@@ -28,19 +28,19 @@ fn get_index() {}
 /// On an empty collection, the response waits until the index is ready. Until then, a document of another type
 /// or with a duplicate value may still be written, and blocks the build. `warnings` lists likely mistakes, and where the index disagrees with another one.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "putIndex", tag = "admin",
-    params(OfName, OfIndex, Timeout),
+    params(OfName, OfIndex, DefinitionConditions, AdminKey, Timeout),
     request_body(content = IndexDefinition, example = json!({"fields": [{"field": "email", "ignoreCase": true}], "unique": true})),
     responses((status = 202, description = "Created. `Location` names the operation that builds it.", body = Index),
         (status = 200, description = "It exists with this definition.", body = Index),
-        (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
+        (status = 409, response = Problem), BodyProblems, ReadProblems, (status = 412, response = Problem), CallProblems))]
 fn put_index() {}
 
 /// Delete an index
 ///
 /// For a unique or global index, the response waits until every shard has stopped serving it.
 #[utoipa::path(delete, path = "/admin/v1/collections/{name}/indexes/{index}", operation_id = "deleteIndex", tag = "admin",
-    params(OfName, OfIndex, Timeout),
-    responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]
+    params(OfName, OfIndex, DefinitionConditions, AdminKey, Timeout),
+    responses((status = 204, description = "Deleted."), ReadProblems, (status = 412, response = Problem), CallProblems))]
 fn delete_index() {}
 
 /// Change many collections, indexes and references at once

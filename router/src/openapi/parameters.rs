@@ -215,16 +215,34 @@ pub struct OrderBy {
     order_by: String,
 }
 
-/// Preconditions on a collection.
+/// Preconditions on a collection, an index or a reference.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header)]
-pub struct CollectionConditions {
-    /// Only if the collection still has this ETag; `*`: only if it exists. Checked just before the change, not atomically with it.
+pub struct DefinitionConditions {
+    /// Only if it still has this ETag; `*`: only if it exists.
     #[param(rename = "If-Match", required = false)]
     if_match: String,
-    /// `*`: only if the collection does not exist. Simultaneous requests through different routers can both pass.
+    /// `*`: only if it does not exist.
     #[param(rename = "If-None-Match", required = false)]
     if_none_match: String,
+}
+
+/// The precondition of an admin change whose subject has no ETag.
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct Expect {
+    /// Only if this is still the operation's `state`, the token's `created` or the replica count. For a node or a rebalance:
+    /// the ids of all nodes that are not removed, as in `1,2,4`.
+    #[param(required = false)]
+    expect: String,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub struct AdminKey {
+    /// A retry with the same key, method, path, query and body changes nothing again. It needs data format 8.
+    #[param(rename = "Idempotency-Key", min_length = 1, max_length = 256, required = false)]
+    idempotency_key: String,
 }
 
 /// What every read takes.

@@ -4,7 +4,7 @@
 
 use borough_proto::rest::http_api::{Reference, ReferenceDefinition, ReferenceList};
 
-use super::parameters::{OfName, OfReference, Timeout};
+use super::parameters::{AdminKey, DefinitionConditions, OfName, OfReference, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem, ReadProblems};
 
 #[derive(utoipa::OpenApi)]
@@ -32,17 +32,17 @@ fn get_reference() {}
 /// An existing reference can get another `onDelete` or `enforceAtOnce`, without a new check. The
 /// response waits until every shard has the change. Any other difference gets 409.
 #[utoipa::path(put, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "putReference", tag = "admin",
-    params(OfName, OfReference, Timeout),
+    params(OfName, OfReference, DefinitionConditions, AdminKey, Timeout),
     request_body(content = ReferenceDefinition, example = json!({"field": "customer", "to": "users"})),
     responses((status = 202, description = "Created. With `onDelete`, `Location` names the operation that checks it.", body = Reference),
         (status = 200, description = "It existed, and now has this definition.", body = Reference),
-        (status = 409, response = Problem), BodyProblems, ReadProblems, CallProblems))]
+        (status = 409, response = Problem), BodyProblems, ReadProblems, (status = 412, response = Problem), CallProblems))]
 fn put_reference() {}
 
 /// Delete a reference
 ///
 /// No document changes.
 #[utoipa::path(delete, path = "/admin/v1/collections/{name}/references/{reference}", operation_id = "deleteReference", tag = "admin",
-    params(OfName, OfReference, Timeout),
-    responses((status = 204, description = "Deleted."), ReadProblems, CallProblems))]
+    params(OfName, OfReference, DefinitionConditions, AdminKey, Timeout),
+    responses((status = 204, description = "Deleted."), ReadProblems, (status = 412, response = Problem), CallProblems))]
 fn delete_reference() {}

@@ -4,7 +4,7 @@
 
 use borough_proto::rest::http_api::{CreatedToken, TokenList, TokenRequest, Whoami};
 
-use super::parameters::{Collections, Timeout};
+use super::parameters::{AdminKey, Collections, Expect, Timeout};
 use super::problems::{BodyProblems, CallProblems, Problem};
 
 #[derive(utoipa::OpenApi)]
@@ -17,15 +17,15 @@ pub struct Routes;
 fn list() {}
 
 /// Create a token; its secret is returned only this once
-#[utoipa::path(post, path = "/admin/v1/tokens", operation_id = "createToken", tag = "admin", params(Timeout),
+#[utoipa::path(post, path = "/admin/v1/tokens", operation_id = "createToken", tag = "admin", params(AdminKey, Timeout),
     request_body(content = TokenRequest, example = json!({"name": "shop", "rights": ["read", "write"], "collections": ["orders"], "ttl": "90d"})),
     responses((status = 201, description = "Created.", body = CreatedToken), (status = 409, response = Problem), BodyProblems, CallProblems))]
 fn create() {}
 
 /// Revoke a token
 #[utoipa::path(delete, path = "/admin/v1/tokens/{name}", operation_id = "revokeToken", tag = "admin",
-    params(("name" = String, Path, description = "The token's name."), Timeout),
-    responses((status = 204, description = "Revoked."), (status = 404, response = Problem), (status = 409, response = Problem), CallProblems))]
+    params(("name" = String, Path, description = "The token's name."), Expect, AdminKey, Timeout),
+    responses((status = 204, description = "Revoked."), (status = 404, response = Problem), (status = 409, response = Problem), (status = 412, response = Problem), CallProblems))]
 fn revoke() {}
 
 /// Show the caller's name and grants; any valid token may ask

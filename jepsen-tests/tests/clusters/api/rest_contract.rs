@@ -8,6 +8,7 @@ mod batches;
 mod collections;
 mod documents;
 mod freshness;
+mod guards;
 mod heads;
 mod idempotency;
 mod lists;
@@ -36,6 +37,7 @@ async fn rest_contract() -> anyhow::Result<()> {
     freshness::run(&mut cases, &http).await;
     collections::run(&mut cases, &cluster).await;
     semantics::run(&mut cases, &http).await;
+    guards::run(&mut cases, &http).await;
     admin::run(&mut cases, &cluster).await;
     operations::run(&mut cases, &cluster).await;
     cases

@@ -32,7 +32,7 @@ pub(crate) async fn split_for(node: &Arc<Node>, incoming_bytes: u64) -> Result<w
     };
     // Forced, because the ids that it has now say nothing about those to come.
     let call = Call::Reshard(wire::StartReshard { shard, force: true, ..Default::default() });
-    let reply = Box::pin(operate(node, call, |wanted| plan_into(node, wanted, local_targets))).await;
+    let reply = Box::pin(operate(node, call, None, |wanted| plan_into(node, wanted, local_targets))).await;
     if reply.not_leader {
         return Err(Fault::not_leader((reply.leader_node != 0).then_some(NodeId(reply.leader_node))));
     }

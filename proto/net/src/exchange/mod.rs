@@ -13,6 +13,7 @@ pub mod confirm;
 mod data;
 pub mod fence;
 pub mod forward;
+pub mod guard;
 pub mod leader;
 pub mod local;
 pub mod mux;

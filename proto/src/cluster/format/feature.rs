@@ -104,6 +104,8 @@ pub enum Feature {
     CollectionNullRows,
     /// One change of the catalog can have many definitions, or advance many builds.
     CatalogBatches,
+    /// A change of the catalog can have an idempotency key and a condition.
+    CatalogGuards,
 
     // Changes and subscriptions
     /// Change records, and the holds that keep them.
@@ -297,6 +299,7 @@ impl Feature {
             | Self::CompactKeys
             | Self::RuleChanges
             | Self::CatalogBatches
+            | Self::CatalogGuards
             | Self::CollectionNullRows => V8,
         }
     }

@@ -449,7 +449,7 @@ test("a stale dialog changes no index, reference or token that has replaced the 
   await cluster.call("PUT", `${path}/references/owner`, { field: "id", to: "users", onDelete: "restrict" });
   await user.top.getByRole("combobox").selectOption("cascade");
   await user.submit({ Name: "owner", Field: "id", "Target collection": "users" }, "Create reference");
-  await user.sees("owner has changed");
+  await user.sees('reference "owner" already exists');
   assert.equal((await read(`${path}/references/owner`)).onDelete, "restrict");
   for (const button of ["Close", "Discard"]) await user.press(button);
 
@@ -459,8 +459,57 @@ test("a stale dialog changes no index, reference or token that has replaced the 
   await cluster.call("DELETE", "/admin/v1/tokens/rotated");
   await cluster.token("rotated");
   await user.press("Revoke");
-  await user.sees("the token rotated has changed");
+  await user.sees("the token's creation time has changed");
   assert.match(await cluster.call("GET", "/admin/v1/tokens"), /rotated/);
+});
+
+test("a stale dialog changes no option of a collection that has replaced the one shown", async (t) => {
+  const [user, path] = [await browse(t, "successor"), "/admin/v1/collections/successor"];
+  await user.press("Quotas");
+  await user.field("Whole collection (bytes)").waitFor();
+  await cluster.call("DELETE", path);
+  await cluster.call("PUT", path, {});
+  await user.submit({ "Whole collection (bytes)": "5000" }, "Save");
+  await user.sees("the collection successor has changed");
+  assert.equal((await read(path)).maxBytes, undefined);
+});
+
+test("an admin change whose response was lost does not undo a later one", async (t) => {
+  const [user, path] = [await browse(t, "settled"), "/admin/v1/collections/settled"];
+  /** Loses the response to a change, and repeats it after `meanwhile`. @param {string} method @param {string} name @param {() => Promise<unknown>} meanwhile */
+  async function repeatAfter(method, name, meanwhile) {
+    let isLost = false;
+    await user.page.route(/admin\/v1\/(collections|tokens)/, async (route) => {
+      if (isLost || route.request().method() !== method) return route.fallback();
+      isLost = true;
+      await route.fetch();
+      return route.abort();
+    });
+    await user.press(name);
+    await user.sees("may or may not");
+    await meanwhile();
+    await user.press(name);
+  }
+  await user.press("Quotas");
+  await user.field("Whole collection (bytes)").fill("5000");
+  await repeatAfter("PATCH", "Save", () => cluster.call("PATCH", path, { maxBytes: null }));
+  await user.dialogsClosed();
+  assert.equal((await read(path)).maxBytes, undefined);
+
+  const createIndex = () => cluster.call("PUT", `${path}/indexes/one`, { fields: [{ field: "by" }] });
+  await createIndex();
+  for (const button of ["Indexes", "Delete…"]) await user.press(button);
+  await repeatAfter("DELETE", "Delete", createIndex);
+  await idle(user);
+  await cluster.call("GET", `${path}/indexes/one`);
+  await user.press("Close");
+
+  await user.press("Tokens", "link");
+  await user.press("New token");
+  await user.field("Name").fill("fleeting");
+  await repeatAfter("POST", "Create", () => cluster.call("DELETE", "/admin/v1/tokens/fleeting"));
+  await user.sees("secret cannot be shown again");
+  assert.doesNotMatch(await cluster.call("GET", "/admin/v1/tokens"), /fleeting/);
 });
 
 test("a token without schema is told what else a deletion reaches", async (t) => {

@@ -16,6 +16,11 @@ const cluster = setUp({
 test("plan, pause, resume and cancel a rebalance, then drain a node", async (t) => {
   for (let id = 0; id < 60; id++) await cluster.call("PUT", `/v1/users/${id}`, { text: "x".repeat(200_000) });
   const user = await visit(t, cluster, { hash: "#operations", keyboard: true });
+  /** @type {string[]} */
+  const changes = [];
+  user.page.on("request", (request) => {
+    if (request.method() === "POST" && !request.url().includes("validateOnly")) changes.push(`${request.url()} ${request.headers()["idempotency-key"]}`);
+  });
   await user.press("Drain node 1");
   await user.press("Drain node 1");
   await user.top.getByRole("alert").waitFor();
@@ -48,4 +53,6 @@ test("plan, pause, resume and cancel a rebalance, then drain a node", async (t) 
 
   for (const button of ["Drain node 4", "Drain node 4", "Undrain node 4"]) await user.press(button);
   await user.seesRow(/Node 4 up/);
+  assert.equal(changes.length, 7);
+  for (const change of changes) assert.match(change, /\?expect=(1,2,3|1,2,3,4|running|paused) \d+-/);
 });

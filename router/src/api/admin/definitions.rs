@@ -161,7 +161,8 @@ async fn prepare_collection(
 
 async fn send(call: &Call<'_>, changes: Vec<Change>) -> Result<wire::CatalogReply, Refusal> {
     let commands = changes.into_iter().map(|change| wire::CatalogCommand { change: Some(change) }).collect();
-    let reply = call.app.cluster.change_definitions(wire::CatalogBatch { commands }, call.deadline).await?;
+    let reply =
+        call.app.cluster.change_definitions(wire::CatalogBatch { commands }, None, call.deadline).await?;
     reached(call, reply.epoch).await?;
     Ok(reply)
 }

@@ -14,14 +14,17 @@ use borough_query::index::conflict;
 use borough_query::index::definition::{self, define_index, doubt_of};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
-use http::header::{HeaderValue, IF_MATCH, IF_NONE_MATCH, LOCATION};
+use http::header::{HeaderValue, LOCATION};
 use http::{Method, StatusCode};
 use tokio::time::Instant;
 
+use super::guard::{Condition, Guard};
 use super::{confirm, reached};
 use crate::api::call::Call;
+use crate::api::preconditions::{check_definition, show_definition, version_of};
 use crate::api::query::advising_reader;
 use crate::http::answer::{empty, json_value};
+use crate::http::headers::Conditions;
 use crate::http::query::Query;
 use crate::http::refusal::Refusal;
 
@@ -39,6 +42,39 @@ pub(super) struct Named<'a> {
 impl<'a> Named<'a> {
     fn index(info: &'a CollectionInfo, name: &'a str) -> Self {
         Self { info, name, is_reference: false }
+    }
+
+    fn noun(self) -> &'static str {
+        if self.is_reference { "reference" } else { "index" }
+    }
+
+    pub fn label(self) -> String {
+        format!("{} {:?}", self.noun(), self.name)
+    }
+
+    fn in_map(self, map: &ClusterMap) -> Option<&wire::IndexInfo> {
+        let mut all = map.definitions_of(self.info.id);
+        all.find(|index| index.name == self.name && index.reference.is_some() == self.is_reference)
+    }
+
+    /// Evaluates the preconditions of a request with this `body`.
+    pub async fn guard(self, call: &Call<'_>, body: &[u8]) -> Result<Guard<'a>, Refusal> {
+        let (conditions, deletes) =
+            (Conditions::read(&call.head.headers)?, call.head.method == Method::DELETE);
+        let is_conditional = !conditions.is_empty();
+        let condition: Condition<'a> = Box::new(move |map| {
+            let version = match self.in_map(map) {
+                // A deletion of nothing gets 404 instead.
+                None if deletes => return Ok(()),
+                None => None,
+                Some(found) if self.is_reference => {
+                    Some(version_of(found.id, &found.shown_reference(map.wire())))
+                }
+                Some(found) => Some(version_of(found.id, &Index::from(found))),
+            };
+            check_definition(&conditions, &self.label(), version)
+        });
+        Guard::new(call, body, is_conditional.then_some(condition)).await
     }
 }
 
@@ -67,7 +103,9 @@ pub async fn one(
     match call.head.method {
         Method::GET | Method::HEAD => {
             let info = call.collection(collection).await?;
-            Ok(json_value(StatusCode::OK, &Index::from(&find(call, Named::index(&info, name)).await?)))
+            let named = Named::index(&info, name);
+            let found = find(call, named).await?;
+            show_definition(&call.head.headers, &named.label(), found.id, &Index::from(&found))
         }
         Method::PUT => put(call, body, &*call.collection(collection).await?, name).await,
         Method::DELETE => delete(call, Named::index(&*call.collection(collection).await?, name)).await,
@@ -76,11 +114,13 @@ pub async fn one(
 }
 
 pub(super) async fn delete(call: &Call<'_>, named: Named<'_>) -> Result<Response, Refusal> {
+    let mut guard = named.guard(call, &[]).await?;
     let (subject, found) = (unconfirmed::index(&named.info.name, named.name), find(call, named).await);
     match found {
-        Ok(index) => drop(change(call, index, true).await?),
+        Ok(index) => drop(change(call, &mut guard, index, true).await?),
         // A repeated request waits for the deletion that the first one began.
         Err(refusal) if refusal.status() == 404 && confirm::is_pending(call, &subject) => {}
+        Err(refusal) if refusal.status() == 404 && guard.was_applied(call).await? => {}
         Err(refusal) => return Err(refusal),
     }
     confirm::changes(call, &subject).await?;
@@ -103,17 +143,13 @@ pub(super) async fn find(call: &Call<'_>, named: Named<'_>) -> Result<wire::Inde
     }
     call.app.catalog.catch_up(call.arrived, call.deadline).await?;
     known(call, named).ok_or_else(|| {
-        let noun = if named.is_reference { "reference" } else { "index" };
-        let detail = format!("collection {:?} has no {noun} {:?}", named.info.name, named.name);
-        Refusal::new(ProblemType::NotFound, detail).field(noun)
+        let detail = format!("collection {:?} has no {}", named.info.name, named.label());
+        Refusal::new(ProblemType::NotFound, detail).field(named.noun())
     })
 }
 
 pub(super) fn known(call: &Call<'_>, named: Named<'_>) -> Option<wire::IndexInfo> {
-    let is_named = |index: &&wire::IndexInfo| {
-        index.name == named.name && index.reference.is_some() == named.is_reference
-    };
-    call.app.forwarder.watch().map().definitions_of(named.info.id).find(is_named).cloned()
+    named.in_map(&call.app.forwarder.watch().map()).cloned()
 }
 
 async fn put(
@@ -122,9 +158,11 @@ async fn put(
     info: &CollectionInfo,
     name: &str,
 ) -> Result<Response, Refusal> {
-    let wanted: IndexDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
+    let (wanted, named): (IndexDefinition, _) = (call.parse(&body).await?, Named::index(info, name));
+    let mut guard = named.guard(call, &body).await?;
     let (wanted, doubts) = Box::pin(prepare(call, info, name, wanted)).await?;
-    let (reply, index) = create(call, &*call.map().await?, Named::index(info, name), wanted).await?;
+    let (reply, index) = create(call, &mut guard, &*call.map().await?, named, wanted).await?;
     let shown = with_warnings(&index, &call.app.forwarder.watch().map(), doubts);
     Ok(with_status(&reply, json_value(StatusCode::OK, &shown)))
 }
@@ -155,7 +193,7 @@ pub(super) async fn prepare(
         .map_err(|detail| Refusal::new(ProblemType::OutdatedNode, detail))?;
     let is_new = known(call, named).is_none();
     let doubts = if is_new {
-        Box::pin(check_definition(call, &map, info, &written, &wanted)).await?
+        Box::pin(compare_with_documents(call, &map, info, &written, &wanted)).await?
     } else {
         Vec::new()
     };
@@ -165,6 +203,7 @@ pub(super) async fn prepare(
 /// Creates `wanted` unless it exists, and returns it with its state. On an empty collection, it waits for the build.
 pub(super) async fn create(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     map: &ClusterMap,
     named: Named<'_>,
     wanted: wire::IndexInfo,
@@ -173,7 +212,7 @@ pub(super) async fn create(
     let is_built = !wanted.is_in_shards()
         || known(call, named).is_some_and(|index| index.state() == wire::IndexState::Ready);
     let is_quick = async { Ok(!is_built && is_empty(call, map, named.info, until).await) };
-    let (reply, is_quick) = tokio::try_join!(change(call, wanted.clone(), false), is_quick)?;
+    let (reply, is_quick) = tokio::try_join!(change(call, guard, wanted.clone(), false), is_quick)?;
     if is_quick {
         wait_for_build(call, named, until).await;
     }
@@ -197,7 +236,7 @@ pub(super) fn with_status(reply: &wire::CatalogReply, mut response: Response) ->
 
 /// Compares a new index with the stored documents. It refuses a certain mistake in a field, and returns warnings for
 /// likely ones.
-async fn check_definition(
+async fn compare_with_documents(
     call: &Call<'_>,
     map: &ClusterMap,
     info: &CollectionInfo,
@@ -270,18 +309,13 @@ async fn wait_for_build(call: &Call<'_>, named: Named<'_>, until: Instant) {
 
 async fn change(
     call: &Call<'_>,
+    guard: &mut Guard<'_>,
     index: wire::IndexInfo,
     delete: bool,
 ) -> Result<wire::CatalogReply, Refusal> {
-    if let Some(header) =
-        [IF_MATCH, IF_NONE_MATCH].iter().find(|header| call.head.headers.contains_key(*header))
-    {
-        let why = if index.reference.is_some() { "" } else { "; PUT never replaces a definition" };
-        let detail = format!("the {header} header is not supported here{why}");
-        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
-    }
     let change = wire::IndexChange { index: Some(index), delete, stamp_ms: 0 };
-    let reply = call.app.cluster.change_index(change, call.deadline).await?;
+    let reply =
+        guard.send(call, |guard| call.app.cluster.change_index(change.clone(), guard, call.deadline)).await?;
     if !reply.refused.is_empty() {
         let kind = if reply.outdated_node { ProblemType::OutdatedNode } else { ProblemType::Conflict };
         return Err(Refusal::new(kind, reply.refused));

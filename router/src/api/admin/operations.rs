@@ -5,12 +5,15 @@ use axum::response::Response;
 use borough_proto::cluster::format;
 use borough_proto::limits::{DOCUMENT_BYTES_MAX, LOST_NODES_MAX, REPLICAS_MAX};
 use borough_proto::rest::error::ProblemType;
-use borough_proto::rest::http_api::{FormatUpgrade, RepairTime, Revive, SetEngine, SetReplicas};
+use borough_proto::rest::http_api::{
+    FormatUpgrade, OperationStatus, RepairTime, Revive, SetEngine, SetReplicas,
+};
 use borough_proto::wire::operate_request::Call as Request;
 use borough_proto::wire::{self, Control};
 use http::StatusCode;
 use http::header::{HeaderValue, LOCATION};
 
+use super::guard::{Condition, Guard, expecting};
 use super::reached;
 use crate::api::call::Call;
 use crate::api::preconditions::check_post;
@@ -25,10 +28,13 @@ use crate::http::refusal::Refusal;
 /// 409 when the cluster refuses, 503, 504.
 pub async fn rebalance(call: &Call<'_>) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    let query = Query::parse(call.head.uri.query(), &[Param::ValidateOnly])?;
-    let validate_only = query.validate_only;
-    let reply = ask(call, Request::Rebalance(wire::Rebalance { validate_only })).await?;
-    if validate_only { Ok(json(StatusCode::OK, reply.json)) } else { started(reply) }
+    let Query { validate_only, expect, .. } =
+        Query::parse(call.head.uri.query(), &[Param::ValidateOnly, Param::Expect])?;
+    let request = Request::Rebalance(wire::Rebalance { validate_only });
+    if validate_only {
+        return Ok(json(StatusCode::OK, ask(call, request).await?.json));
+    }
+    started(change(call, request, &[], expecting_nodes(expect)).await?)
 }
 
 /// `GET /admin/v1/operations` and `/admin/v1/operations/{id}`.
@@ -47,9 +53,17 @@ pub async fn show(call: &Call<'_>, id: Option<u64>) -> Result<Response, Refusal>
 /// 404, 409 when it has ended, 503, 504.
 pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    Query::parse(call.head.uri.query(), &[])?;
-    let control = wire::ControlOperation { operation, control: control.into() };
-    let reply = ask(call, Request::Control(control)).await?;
+    let expected = Query::parse(call.head.uri.query(), &[Param::Expect])?.expect;
+    // The map lacks operations. If this one ends after the test, the catalog refuses the change.
+    let mut state = String::new();
+    if expected.is_some() {
+        let shown = ask(call, Request::Get(operation)).await?.json;
+        state = serde_json::from_str::<OperationStatus>(&shown).map(|shown| shown.state).unwrap_or_default();
+    }
+    let request = Request::Control(wire::ControlOperation { operation, control: control.into() });
+    let reply =
+        change(call, request, &[], expecting(expected, "the operation's state", move |_| state.clone()))
+            .await?;
     Ok(json(StatusCode::OK, reply.json))
 }
 
@@ -57,17 +71,18 @@ pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Resul
 ///
 /// # Errors
 /// 404, 409 when it cannot be done, 503, 504.
-pub async fn change_node(call: &Call<'_>, id: u64, change: NodeChange) -> Result<Response, Refusal> {
+pub async fn change_node(call: &Call<'_>, id: u64, wanted: NodeChange) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    let removes = matches!(change, NodeChange::Remove);
-    let force = Query::parse(call.head.uri.query(), if removes { &[Param::Force] } else { &[] })?.force;
-    let request = match change {
+    let removes = matches!(wanted, NodeChange::Remove);
+    let allowed: &[_] = if removes { &[Param::Force, Param::Expect] } else { &[Param::Expect] };
+    let Query { force, expect, .. } = Query::parse(call.head.uri.query(), allowed)?;
+    let request = match wanted {
         NodeChange::Drain => Request::Drain(id),
         NodeChange::Undrain => Request::Undrain(id),
         NodeChange::Remove if force => Request::ForceRemove(id),
         NodeChange::Remove => Request::Remove(id),
     };
-    let reply = ask(call, request).await?;
+    let reply = change(call, request, &[], expecting_nodes(expect)).await?;
     reached(call, reply.epoch).await?;
     if reply.operation == 0 { Ok(empty(StatusCode::NO_CONTENT)) } else { started(reply) }
 }
@@ -88,13 +103,14 @@ pub async fn reshard(call: &Call<'_>, shard: u32, merge: bool) -> Result<Respons
 /// 400; 409 when there are too few nodes or another count is being set; 503, 504.
 pub async fn set_replicas(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    Query::parse(call.head.uri.query(), &[])?;
+    let expected = Query::parse(call.head.uri.query(), &[Param::Expect])?.expect;
     let SetReplicas { replicas, .. } = call.json(body, DOCUMENT_BYTES_MAX).await?;
     if !(1..=REPLICAS_MAX).contains(&replicas) {
         let detail = format!("replicas: must be 1 to {REPLICAS_MAX}");
         return Err(Refusal::new(ProblemType::BadRequest, detail).field("replicas"));
     }
-    let reply = ask(call, Request::SetReplicas(replicas)).await?;
+    let condition = expecting(expected, "the replica count", |map| map.wire().replication_factor.to_string());
+    let reply = change(call, Request::SetReplicas(replicas), &replicas.to_be_bytes(), condition).await?;
     reached(call, reply.epoch).await?;
     let mut response = started(reply)?;
     response.extensions_mut().insert(crate::logs::audit::Replicas(replicas));
@@ -188,7 +204,25 @@ pub async fn upgrade(call: &Call<'_>) -> Result<Response, Refusal> {
 }
 
 async fn ask(call: &Call<'_>, request: Request) -> Result<wire::OperateReply, Refusal> {
-    call.app.cluster.operate(request, call.deadline).await
+    call.app.cluster.operate(request, None, call.deadline).await
+}
+
+/// [`ask`] with the request's idempotency key and `condition`.
+async fn change(
+    call: &Call<'_>,
+    request: Request,
+    body: &[u8],
+    condition: Option<Condition<'static>>,
+) -> Result<wire::OperateReply, Refusal> {
+    let mut guard = Guard::new(call, body, condition).await?;
+    guard.send(call, |guard| call.app.cluster.operate(request, guard, call.deadline)).await
+}
+
+fn expecting_nodes(expected: Option<String>) -> Option<Condition<'static>> {
+    expecting(expected, "the list of nodes", |map| {
+        let members = map.nodes().iter().filter(|node| node.state() != wire::NodeState::Removed);
+        members.map(|node| node.id.to_string()).collect::<Vec<_>>().join(",")
+    })
 }
 
 fn started(reply: wire::OperateReply) -> Result<Response, Refusal> {

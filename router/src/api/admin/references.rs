@@ -16,6 +16,7 @@ use http::{Method, StatusCode};
 use super::confirm;
 use super::indexes::{self, Named};
 use crate::api::call::Call;
+use crate::api::preconditions::show_definition;
 use crate::api::query::advising_reader;
 use crate::http::answer::json_value;
 use crate::http::query::Query;
@@ -54,16 +55,19 @@ pub async fn one(
         Method::DELETE => indexes::delete(call, named).await,
         _ => {
             let found = indexes::find(call, named).await?;
-            Ok(json_value(StatusCode::OK, &found.shown_reference(call.map().await?.wire())))
+            let shown = found.shown_reference(call.map().await?.wire());
+            show_definition(&call.head.headers, &named.label(), found.id, &shown)
         }
     }
 }
 
 async fn put(call: &Call<'_>, body: &mut Body, named: Named<'_>) -> Result<Response, Refusal> {
-    let written: ReferenceDefinition = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
+    let written: ReferenceDefinition = call.parse(&body).await?;
+    let mut guard = named.guard(call, &body).await?;
     let (wanted, warnings) = Box::pin(prepare(call, named, &written)).await?;
     let (map, source, before) = (call.map().await?, named.info, indexes::known(call, named));
-    let (mut reply, found) = indexes::create(call, &map, named, wanted).await?;
+    let (mut reply, found) = indexes::create(call, &mut guard, &map, named, wanted).await?;
     confirm::changes(call, &unconfirmed::reference(&source.name, named.name)).await?;
     // A change in place starts no operation.
     reply.changed &= before.is_none_or(|before| before.id != found.id);

@@ -14,6 +14,7 @@ use borough_proto::{ClusterMap, wire};
 use http::header::LOCATION;
 use http::{HeaderValue, Method, StatusCode};
 
+use super::guard::{Guard, expecting};
 use super::reached;
 use crate::api::call::Call;
 use crate::api::preconditions::{check_post, check_unversioned};
@@ -49,16 +50,29 @@ pub(super) async fn listed(call: &Call<'_>) -> Result<TokenList, Refusal> {
 
 async fn create(call: &Call<'_>, body: &mut Body) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
-    let request: TokenRequest = call.json(body, DOCUMENT_BYTES_MAX).await?;
+    let body = call.body(body, DOCUMENT_BYTES_MAX, &["application/json"]).await?;
+    let request: TokenRequest = call.parse(&body).await?;
     let secret = token::generate();
     let info = token::record(request, &secret, cluster_time::now_ms())
         .map_err(|error| Refusal::new(ProblemType::BadRequest, error.to_string()).field(error.field))?;
     not_in_file(call, &info.name)?;
     reauthorize(call).await?;
     let created = CreatedToken::new(Token::from(&info), secret);
-    let reply = call.app.cluster.change_security(Action::CreateToken(info), call.deadline).await?;
-    // The secret cannot be shown again, so it is returned even if this router's map lags.
-    let _lags = reached(call, reply.epoch).await;
+    let mut guard = Guard::new(call, &body, None).await?;
+    let create =
+        |guard| call.app.cluster.change_security(Action::CreateToken(info.clone()), guard, call.deadline);
+    let seen = reached(call, guard.send(call, create).await?.epoch).await;
+    // The secret cannot be shown again, so without a key it is returned even if this router's map lags.
+    if guard.may_repeat {
+        seen?;
+        if !call.app.forwarder.watch().map().security().tokens.contains(&info) {
+            let detail = format!(
+                "an earlier request with this idempotency key created the token {:?}, whose secret cannot be shown again",
+                info.name
+            );
+            return Err(Refusal::new(ProblemType::Conflict, detail));
+        }
+    }
     let mut response = json_value(StatusCode::CREATED, &created);
     if let Ok(location) = HeaderValue::try_from(format!("/admin/v1/tokens/{}", created.info.name)) {
         response.headers_mut().insert(LOCATION, location);
@@ -92,17 +106,28 @@ pub async fn revoke(call: &Call<'_>, name: &str) -> Result<Response, Refusal> {
             "a token can only be revoked; GET /admin/v1/tokens lists them",
         ));
     }
-    Query::parse(call.head.uri.query(), &[])?;
+    let expected = Query::parse(call.head.uri.query(), &[Param::Expect])?.expect;
     check_unversioned(&call.head.headers)?;
     reauthorize(call).await?;
-    if !call.map_of_any_format().await?.security().tokens.iter().any(|token| token.name == name) {
+    let created = |map: &ClusterMap| {
+        let mut tokens = map.security().tokens.iter();
+        tokens.find(|token| token.name == name).and_then(|token| Token::from(token).created)
+    };
+    if created(&*call.map_of_any_format().await?).is_none() {
+        if Guard::new(call, &[], None).await?.was_applied(call).await? {
+            return Ok(empty(StatusCode::NO_CONTENT));
+        }
         not_in_file(call, name)?;
         check_token_name(name).map_err(|rule| Refusal::new(ProblemType::BadId, rule).field("name"))?;
         // An unknown name may be a token given by mistake, so it is not repeated or sent to a node.
         return Err(Refusal::new(ProblemType::NotFound, "there is no token of this name").field("name"));
     }
-    let reply = call.app.cluster.change_security(Action::RevokeToken(name.to_owned()), call.deadline).await?;
-    reached(call, reply.epoch).await?;
+    let condition = expecting(expected, "the token's creation time", |map| {
+        created(map).unwrap_or_else(|| "none".to_owned())
+    });
+    let revoke =
+        |guard| call.app.cluster.change_security(Action::RevokeToken(name.to_owned()), guard, call.deadline);
+    reached(call, Guard::new(call, &[], condition).await?.send(call, revoke).await?.epoch).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
@@ -128,7 +153,7 @@ pub async fn require(call: &Call<'_>, guard: bool) -> Result<Response, Refusal> 
         return Err(Refusal::new(ProblemType::Conflict, detail));
     }
     let action = Action::RequireTokens(wire::RequireTokens { guard });
-    reached(call, call.app.cluster.change_security(action, call.deadline).await?.epoch).await?;
+    reached(call, call.app.cluster.change_security(action, None, call.deadline).await?.epoch).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 

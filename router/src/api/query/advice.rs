@@ -81,7 +81,8 @@ async fn blocked_build(call: &Call<'_>, info: &CollectionInfo, name: &str) -> Op
 /// Why the build with this operation cannot finish, if documents block it.
 pub async fn why_blocked(call: &Call<'_>, operation: u64) -> Option<String> {
     let ask = async || {
-        let reply = call.app.cluster.operate(Request::Get(operation), advice_deadline(call)).await.ok()?;
+        let reply =
+            call.app.cluster.operate(Request::Get(operation), None, advice_deadline(call)).await.ok()?;
         let waits = serde_json::from_str::<OperationStatus>(&reply.json).ok()?.waits?;
         documents_to_repair(&waits).map(|_| without_ids(&waits).to_owned())
     };
