@@ -45,7 +45,7 @@ GROWTH, GROWTH_MAX, SLOWDOWN_MAX = 10, 12, 3
 # A command costs a process, so the command line makes fewer calls of a case that has many.
 COMMANDS_MAX = 20
 # A job is repeated until the probes have run beside it for this long, or it has run this often.
-PROBE_SECONDS, PROBE_RUNS_MAX = 2, 10
+PROBE_SECONDS, PROBE_RUNS_MAX = 2, 60
 # A p99 of more seconds without any job means that the machine is overloaded, which would hide the job's effect.
 ALONE_P99_MAX = 0.05
 # The operations that each interface lacks.

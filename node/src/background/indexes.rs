@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use borough_node_storage::store::Space as _;
 use borough_node_storage::store::snapshot::Instance;
 use borough_proto::ClusterMap;
 use borough_proto::wire::{self, Fault};
@@ -163,6 +164,10 @@ async fn take_turn(admission: &Admission, leader: &Leader, index: &Arc<Index>, s
     drop(running);
     if worked {
         size.record(documents, started.elapsed());
+        if allowance.has_requests && leader.storage().space.drain_due() {
+            // Steps can outrun the paced drains of the write buffer. Apply would then drain it while requests wait.
+            logged(scan(leader, |storage| storage.space.drain()).await);
+        }
         pacer.idle_after(started).await;
     }
     worked

@@ -92,7 +92,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 return Ok(Err(too_large(plan, bytes_max, "bytes of groups", groups)));
             }
             self.reserve_up_to(reserved, groups.allocated_bytes())?;
-            tokio::task::yield_now().await;
+            give_way().await;
         }
         Ok(Ok(()))
     }
@@ -117,7 +117,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 if Instant::now() >= self.deadline {
                     return Ok(Err(too_slow(&plan.selection)));
                 }
-                tokio::task::yield_now().await;
+                give_way().await;
             }
         }
         let first = ranking.finish();
@@ -138,7 +138,7 @@ impl<C: ReadContext> Reader<'_, C> {
             self.reserve_up_to(reserved, held + bytes)?;
             items.push(item);
             if items.len().is_multiple_of(CHUNK_ITEMS) {
-                tokio::task::yield_now().await;
+                give_way().await;
             }
         }
         Ok(Ok(AggregateReply { items, warnings }))
@@ -151,6 +151,12 @@ impl<C: ReadContext> Reader<'_, C> {
         *reserved = bytes.max(*reserved);
         Ok(())
     }
+}
+
+/// Lets other tasks run, and other threads that wait for this core.
+async fn give_way() {
+    std::thread::yield_now();
+    tokio::task::yield_now().await;
 }
 
 fn json_bytes(item: &AggregateItem) -> usize {

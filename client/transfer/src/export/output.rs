@@ -8,6 +8,8 @@ use indicatif::{HumanCount, ProgressBar, ProgressStyle};
 use crate::stdio::print_data;
 
 const BLOCK_BYTES: usize = 256 << 10;
+/// An export often runs on a server's own machine. It gives way after this many lines, so that no request waits for a page.
+const LINES_AT_ONCE: u64 = 64;
 
 pub struct Output {
     block: String,
@@ -28,6 +30,9 @@ impl Output {
         self.block.push_str(line);
         self.block.push('\n');
         self.lines += 1;
+        if self.lines.is_multiple_of(LINES_AT_ONCE) {
+            std::thread::yield_now();
+        }
         if self.block.len() >= BLOCK_BYTES {
             self.bar.set_message(HumanCount(self.lines).to_string());
             self.bar.inc(self.block.len() as u64);
