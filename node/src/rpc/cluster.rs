@@ -176,7 +176,8 @@ impl wire::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<wire::DeleteCollectionReply>, Status> {
         let (request, guard) = guard::split(request)?;
         // A meta leader that dies after it deleted the collection cannot say so, and the next one finds nothing to delete.
-        let known = self.0.map.get().collection(&request.name).is_some();
+        // With a guard, the catalog remembers.
+        let known = guard.is_none() && self.0.map.get().collection(&request.name).is_some();
         let reply = self.propose(Change::DeleteCollection(request), guard).await?;
         Ok(Response::new(wire::DeleteCollectionReply {
             existed: reply.changed || known,

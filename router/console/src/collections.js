@@ -71,13 +71,17 @@ export function sizeBadges(name, id) {
 async function editOptions(name, noun, pick) {
   const [shown, change] = [await read(path(name)), changer()];
   const before = pick(shown.value);
+  /** @type {Options[]} What it has sent. Any of that may have been applied. */
+  const sent = [];
   /** @param {Options} after @param {(edits: object) => object} toPatch */
   function save(after, toPatch = (edits) => edits) {
-    const edited = Object.keys({ ...before, ...after }).filter((member) => before[member] !== after[member]);
+    const all = [before, ...sent, after];
+    const edited = [...new Set(all.flatMap(Object.keys))].filter((member) => all.some((one) => one[member] !== after[member]));
     return change("PATCH", path(name), toPatch(Object.fromEntries(edited.map((member) => [member, after[member] ?? null]))), async () => {
       const { value, identity, condition } = await read(path(name));
       checkUnchanged(`the collection ${name}`, identity, shown.identity);
-      for (const member of edited) checkUnchanged(`the ${noun} ${member}`, pick(value)[member], before[member], after[member]);
+      for (const member of edited) checkUnchanged(`the ${noun} ${member}`, pick(value)[member], ...all.map((one) => one[member]));
+      sent.push(after);
       return condition;
     });
   }

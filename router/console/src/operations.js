@@ -5,7 +5,7 @@ import { nodeButton } from "./shards.js";
 import {
   ask, badge, button, bytes, card, code, dialog, div, duration, field, h, heading, muted, patch, plural, submit, table, time,
 } from "./ui.js";
-import { changer } from "./writes.js";
+import { changer, checkUnchanged } from "./writes.js";
 
 /** @param {Operation} operation */
 export const isOpen = ({ state }) => state === "running" || state === "paused";
@@ -102,9 +102,14 @@ function nodeRow({ id, state, addr, replicas }) {
     confirmed("Remove", name, "The node is drained and leaves the cluster permanently.", ifSameNodes(`${path}:remove`)))];
 }
 
+/** @returns {Promise<Plan>} */
+const readPlan = () => admin("POST", "rebalances?validateOnly=true");
+
+/** @param {Plan} plan */
+const outcome = ({ nodes }) => nodes.map(({ id, after }) => `${id}:${after.replicas}`).join();
+
 async function planRebalance() {
-  /** @type {Plan} */
-  const plan = await admin("POST", "rebalances?validateOnly=true");
+  const plan = await readPlan();
   if (!plan.moves.length && !plan.transfers) return dialog("Rebalance plan", "The cluster is already balanced.");
   const shares = plan.nodes.map(({ id, before, after }) =>
     [`Node ${id}`, `${before.replicas} → ${after.replicas}`, `${before.leaders} → ${after.leaders}`]);
@@ -113,7 +118,10 @@ async function planRebalance() {
     h("p", {}, `${plural(plan.moves.length, "move")} (${bytes(plan.bytes)}), ${plural(plan.transfers, "leader transfer")}.`),
     div("card", table("Result", ["Node", "Replicas", "Shards led"], shares)),
     moveTable(plan.moves),
-  ], submit("Start rebalance"), () => post(path, change));
+  ], submit("Start rebalance"), () => change("POST", path, undefined, async () => {
+    checkUnchanged("the plan", outcome(await readPlan()), outcome(plan));
+    return {};
+  }).then(refresh));
 }
 
 function setReplicas() {

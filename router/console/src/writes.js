@@ -60,6 +60,9 @@ export function writer(name) {
   };
 }
 
+/** @param {string} why */
+const outdated = (why) => `Nothing was changed: ${why}. Close any dialog and look again.`;
+
 /**
  * Sends the admin changes of one form. Until its outcome is known, a change is repeated with its first key and condition.
  * @returns {Changer}
@@ -75,6 +78,7 @@ export function changer() {
       return result;
     } catch (error) {
       if (hasStatus(error, 404, 409, 412)) unsettled = "";
+      if (error instanceof ApiError && error.status === 412 && !("if-none-match" in headers)) error.message = outdated(error.message);
       throw error;
     }
   };
@@ -89,5 +93,5 @@ const essence = (value) => JSON.stringify(value instanceof Object ? { ...value, 
  */
 export function checkUnchanged(what, current, ...expected) {
   if (expected.map(essence).includes(essence(current))) return;
-  throw new Error(`Nothing was changed: ${what} has changed since it was shown. Close this dialog and look again.`);
+  throw new Error(outdated(`${what} has changed since it was shown`));
 }

@@ -17,13 +17,22 @@ pub fn command(change: Change, guard: Option<wire::Guard>) -> wire::CatalogComma
     wire::CatalogCommand { change: Some(Change::Guarded(Box::new(guarded))) }
 }
 
-/// The reply to a command that `guard` keeps from being applied: it was applied before, or the map has changed.
+/// The reply to a command that `guard` keeps from being applied: it was applied before, or its condition fails.
 pub fn early_reply(catalog: &wire::Catalog, guard: wire::Guard) -> Option<wire::CatalogReply> {
     let epoch = catalog.map.as_ref().map_or(0, |map| map.epoch);
     if let Some(&wire::AppliedGuard { changed, operation, .. }) =
         catalog.applied_guards.iter().find(|applied| applied.key == guard.key)
     {
         return Some(wire::CatalogReply { epoch, changed, operation, ..Default::default() });
+    }
+    let state = catalog.find_operation(guard.operation).map(wire::Operation::state);
+    let expected = if guard.is_paused { wire::OperationState::Paused } else { wire::OperationState::Running };
+    if state.is_some_and(|state| state != expected) {
+        return Some(wire::CatalogReply {
+            epoch,
+            outdated_guard: true,
+            ..refuse("the operation's state has changed")
+        });
     }
     let is_outdated = guard.epoch.is_some_and(|tested| tested != epoch);
     is_outdated.then(|| wire::CatalogReply {
@@ -75,7 +84,7 @@ mod tests {
     fn put(catalog: &mut wire::Catalog, name: &str, key: u64, epoch: Option<u64>) -> wire::CatalogReply {
         let collection = Some(wire::CollectionInfo { name: name.to_owned(), ..Default::default() });
         let change = Change::PutCollection(wire::PutCollectionRequest { collection, kept: None });
-        apply(catalog, command(change, Some(wire::Guard { key, epoch })))
+        apply(catalog, command(change, Some(wire::Guard { key, epoch, ..Default::default() })))
     }
 
     #[test]
@@ -91,6 +100,22 @@ mod tests {
         assert!(!put(&mut catalog, "Invalid", 3, None).refused.is_empty());
         assert!(put(&mut catalog, "tags", 3, None).collection.is_some(), "a refusal was remembered");
         assert!(!put(&mut cluster(V7), "posts", 1, None).refused.is_empty());
+    }
+
+    #[test]
+    fn only_one_change_finds_an_operation_in_its_state() {
+        let mut catalog = cluster(V8);
+        let fields = vec![wire::IndexField { path: "n".to_owned(), ..Default::default() }];
+        let index =
+            Some(wire::IndexInfo { collection: 1, name: "n".to_owned(), fields, ..Default::default() });
+        let build = Change::Index(wire::IndexChange { index, ..Default::default() });
+        let operation = apply(&mut catalog, command(build, None)).operation;
+        let mut pause = |key| {
+            let pause = wire::ControlOperation { operation, control: wire::Control::Pause.into() };
+            let guard = wire::Guard { key, operation, ..Default::default() };
+            apply(&mut catalog, command(Change::ControlOperation(pause), Some(guard))).outdated_guard
+        };
+        assert_eq!([pause(1), pause(2), pause(1)], [false, true, false]);
     }
 
     #[test]

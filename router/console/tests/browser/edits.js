@@ -459,7 +459,7 @@ test("a stale dialog changes no index, reference or token that has replaced the 
   await cluster.call("DELETE", "/admin/v1/tokens/rotated");
   await cluster.token("rotated");
   await user.press("Revoke");
-  await user.sees("the token's creation time has changed");
+  await user.sees("Nothing was changed: the token's creation time is");
   assert.match(await cluster.call("GET", "/admin/v1/tokens"), /rotated/);
 });
 
@@ -472,6 +472,26 @@ test("a stale dialog changes no option of a collection that has replaced the one
   await user.submit({ "Whole collection (bytes)": "5000" }, "Save");
   await user.sees("the collection successor has changed");
   assert.equal((await read(path)).maxBytes, undefined);
+});
+
+test("an edit after a lost response replaces the earlier one", async (t) => {
+  const [user, path] = [await browse(t, "second-thoughts"), "/admin/v1/collections/second-thoughts"];
+  await user.press("Rules");
+  const rules = user.page.getByRole("textbox", { name: RULES });
+  await rules.fill('{"first": "a = null"}');
+  let isLost = false;
+  await user.page.route(/second-thoughts$/, async (route) => {
+    if (isLost || route.request().method() !== "PATCH") return route.fallback();
+    isLost = true;
+    await route.fetch();
+    return route.abort();
+  });
+  await user.press("Save");
+  await user.sees("may or may not");
+  await rules.fill('{"second": "b = null"}');
+  await user.press("Save");
+  await user.dialogsClosed();
+  assert.deepEqual((await read(path)).rules, { second: "b = null" });
 });
 
 test("an admin change whose response was lost does not undo a later one", async (t) => {

@@ -31,6 +31,10 @@ test("plan, pause, resume and cancel a rebalance, then drain a node", async (t) 
   await user.press("Plan a rebalance");
   await user.seesRow(/Node 4 0 → 3/);
   await user.screenshot("rebalance plan");
+  await cluster.call("POST", "/admin/v1/nodes/4:drain");
+  await user.press("Start rebalance");
+  await user.sees("the plan has changed");
+  await cluster.call("POST", "/admin/v1/nodes/4:undrain");
   await user.press("Start rebalance");
   await user.press("Pause");
   await user.seesRow(/rebalance paused/);

@@ -65,13 +65,18 @@ impl<'a> Guard<'a> {
         Ok(guard)
     }
 
+    /// For a condition that does not depend on the map, and that the caller has the catalog test again.
+    pub fn at_any_epoch(self) -> Self {
+        Self { condition: None, ..self }
+    }
+
     /// Whether an earlier request with this key has made the next change.
     ///
     /// # Errors
     /// 503, 504.
     pub async fn was_applied(&self, call: &Call<'_>) -> Result<bool, Refusal> {
         let Some(key) = self.key.filter(|_| self.may_repeat) else { return Ok(false) };
-        let guard = Some(wire::Guard { key, epoch: Some(NO_EPOCH) });
+        let guard = Some(wire::Guard { key, epoch: Some(NO_EPOCH), ..Default::default() });
         match call.app.cluster.change_definitions(wire::CatalogBatch::default(), guard, call.deadline).await {
             Err(refusal) if refusal.status() == 412 => Ok(false),
             reply => reply.map(|reply| reply.refused.is_empty()),
@@ -90,14 +95,14 @@ impl<'a> Guard<'a> {
         let Some(key) = self.key else { return send(None).await };
         self.key = Some(key.wrapping_add(1));
         let Some(condition) = self.condition.take() else {
-            return send(Some(wire::Guard { key, epoch: None })).await;
+            return send(Some(wire::Guard { key, ..Default::default() })).await;
         };
         let watch = call.app.forwarder.watch();
         loop {
             let map = watch.map();
             let holds = condition(&map);
             let epoch = Some(if holds.is_ok() { map.epoch() } else { NO_EPOCH });
-            match send(Some(wire::Guard { key, epoch })).await {
+            match send(Some(wire::Guard { key, epoch, ..Default::default() })).await {
                 Err(refusal) if refusal.status() == 412 => holds?,
                 result => return result,
             }
@@ -121,7 +126,7 @@ pub(super) fn expecting<'a>(
     Some(Box::new(move |map| match read(map) {
         found if found == expected => Ok(()),
         found => {
-            let detail = format!("{subject} has changed: it is {found}, not {expected}");
+            let detail = format!("{subject} is {found}, but the request expects {expected:?}");
             Err(Refusal::new(ProblemType::PreconditionFailed, detail).field("expect"))
         }
     }))

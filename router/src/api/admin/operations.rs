@@ -54,16 +54,19 @@ pub async fn show(call: &Call<'_>, id: Option<u64>) -> Result<Response, Refusal>
 pub async fn control(call: &Call<'_>, operation: u64, control: Control) -> Result<Response, Refusal> {
     check_post(&call.head.headers)?;
     let expected = Query::parse(call.head.uri.query(), &[Param::Expect])?.expect;
-    // The map lacks operations. If this one ends after the test, the catalog refuses the change.
     let mut state = String::new();
     if expected.is_some() {
         let shown = ask(call, Request::Get(operation)).await?.json;
         state = serde_json::from_str::<OperationStatus>(&shown).map(|shown| shown.state).unwrap_or_default();
     }
     let request = Request::Control(wire::ControlOperation { operation, control: control.into() });
-    let reply =
-        change(call, request, &[], expecting(expected, "the operation's state", move |_| state.clone()))
-            .await?;
+    let (operation, is_paused) = (if expected.is_some() { operation } else { 0 }, state == "paused");
+    let condition = expecting(expected, "the operation's state", move |_| state.clone());
+    let send = |guard: Option<wire::Guard>| {
+        let guard = guard.map(|guard| wire::Guard { operation, is_paused, ..guard });
+        call.app.cluster.operate(request, guard, call.deadline)
+    };
+    let reply = Guard::new(call, &[], condition).await?.at_any_epoch().send(call, send).await?;
     Ok(json(StatusCode::OK, reply.json))
 }
 

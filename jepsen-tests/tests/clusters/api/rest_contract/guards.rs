@@ -17,8 +17,10 @@ pub async fn run(cases: &mut Cases, http: &Http) {
 async fn collections(http: &Http) -> Result<()> {
     let path = "/admin/v1/collections/repeated-once";
     let create = || http.put(path, &json!({})).header("if-none-match", "*").key("k");
+    http.delete(path).key("early").refused(P::CollectionNotFound).await?;
     create().expect(201).await?;
     create().expect(201).await?;
+    http.delete(path).key("early").refused(P::CollectionNotFound).await?;
     let etag = http.get(path).expect(200).await?.etag()?;
     let options = json!({"maxBytes": 5000, "changes": {"images": "after"}});
     let patch = || http.patch(path, &options).header("if-match", &etag).key("k");
