@@ -341,6 +341,34 @@ mod tests {
     }
 
     #[test]
+    fn a_claim_that_a_row_stands_for_gets_a_version_above_the_gap() {
+        use wire::index_task::Task::{Backfill, Define};
+        let space = MemoryEngine::new().open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();
+        let fields = vec![wire::IndexField { path: "x".to_owned(), ..Default::default() }];
+        let state = wire::IndexState::Ready.into();
+        let info =
+            wire::IndexInfo { id: 9, collection: 1, fields, unique: true, state, ..Default::default() };
+        let task = |task| wire::Command {
+            index_task: Some(Box::new(wire::IndexTask { task: Some(task) })),
+            format: borough_proto::cluster::format::V8,
+            ..Default::default()
+        };
+        let write = command(1, vec![unit(vec![put("a", r#"{"x":"v"}"#)])]);
+        let log = [
+            task(Define(info.clone())),
+            task(Backfill(wire::Backfill { index: 9, ..Default::default() })),
+            wire::Command { own_hashes: Some(wire::HashRange::ALL), ..write },
+        ];
+        let mut seed = Seed::new(&*space).unwrap();
+        (1..).zip(&log).for_each(|(index, command)| seed.replay(index, command).unwrap());
+        seed.finish(&wire::ClusterMap::default(), 4, Header::default().end_of(2), FLOOR).unwrap();
+        let document = wire::Document { body: Bytes::from_static(br#"{"x":"v"}"#), ..Default::default() };
+        let claim = borough_query::index::row::claims_of(&info, (&document).into()).remove(0);
+        assert_eq!(space.get(&keys::stored_key(&claim)).unwrap(), None);
+        assert!(crate::read(&*space, &claim, 0).unwrap().unwrap().version > FLOOR);
+    }
+
+    #[test]
     fn the_first_write_to_an_empty_seed_queues_a_job() {
         let engine = MemoryEngine::new();
         let space = engine.open_space(SpaceId { replica: ReplicaId(1), generation: 0 }).unwrap();

@@ -520,7 +520,7 @@ test("an admin change whose response was lost does not undo a later one", async 
   await createIndex();
   for (const button of ["Indexes", "Delete…"]) await user.press(button);
   await repeatAfter("DELETE", "Delete", createIndex);
-  await idle(user);
+  await user.page.getByText("Queries that need it will fail.").waitFor({ state: "detached" });
   await cluster.call("GET", `${path}/indexes/one`);
   await user.press("Close");
 
