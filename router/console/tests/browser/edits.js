@@ -498,15 +498,16 @@ test("an admin change whose response was lost does not undo a later one", async 
   const [user, path] = [await browse(t, "settled"), "/admin/v1/collections/settled"];
   /** Loses the response to a change, and repeats it after `meanwhile`. @param {string} method @param {string} name @param {() => Promise<unknown>} meanwhile */
   async function repeatAfter(method, name, meanwhile) {
-    let isLost = false;
+    let [isLost, status] = [false, 0];
     await user.page.route(/admin\/v1\/(collections|tokens)/, async (route) => {
       if (isLost || route.request().method() !== method) return route.fallback();
       isLost = true;
-      await route.fetch();
+      status = (await route.fetch()).status();
       return route.abort();
     });
     await user.press(name);
     await user.sees("may or may not");
+    assert.ok(status < 300, `the first attempt got ${status}`);
     await meanwhile();
     await user.press(name);
   }
@@ -517,7 +518,8 @@ test("an admin change whose response was lost does not undo a later one", async 
   assert.equal((await read(path)).maxBytes, undefined);
 
   const createIndex = () => cluster.call("PUT", `${path}/indexes/one`, { fields: [{ field: "by" }] });
-  await createIndex();
+  // The end of the build changes its ETag.
+  while (JSON.parse(await createIndex()).state !== "ready") await user.page.waitForTimeout(100);
   for (const button of ["Indexes", "Delete…"]) await user.press(button);
   await repeatAfter("DELETE", "Delete", createIndex);
   await user.page.getByText("Queries that need it will fail.").waitFor({ state: "detached" });
