@@ -35,6 +35,8 @@ test("plan, pause, resume and cancel a rebalance, then drain a node", async (t) 
   await user.press("Start rebalance");
   await user.sees("the plan has changed");
   await cluster.call("POST", "/admin/v1/nodes/4:undrain");
+  await user.page.getByText(/drain of node 4/).waitFor();
+  await user.page.getByText("Pause", { exact: true }).waitFor({ state: "detached" });
   await user.press("Start rebalance");
   await user.press("Pause");
   await user.seesRow(/rebalance paused/);
