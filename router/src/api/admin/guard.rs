@@ -1,8 +1,8 @@
 //! Gives a change of the catalog its request's idempotency key and condition.
 //!
-//! The router tests the condition on its map, and the catalog applies the change only if it still has that map. So the
-//! catalog need not know any condition. Below data format 8 it has no guards: keys are ignored, and two requests that
-//! race through different routers can both pass a condition.
+//! The router tests the condition on its map, and the catalog applies the change only if it still has that map. The
+//! map lacks the state of an operation, so the catalog tests that itself. Below data format 8 it has no guards: keys are
+//! ignored, and two requests that race through different routers can both pass a condition.
 
 use std::time::Duration;
 
