@@ -381,10 +381,11 @@ fn advance_over<V: View + ?Sized>(
     views: &[&V],
     may_go_on: impl Fn(u64) -> bool,
 ) -> Result<bool, ShardReadError> {
+    let indexes = members.first().ok_or_else(lacks_index)?.shard.machine.indexes.load();
     let ([Member { shard, moment: Some(moment), .. }], &[view]) = (members, views) else {
-        return Ok(merge.advance(views, may_go_on)?);
+        return Ok(merge.advance(views, &indexes, may_go_on)?);
     };
-    let advanced = merge.advance(&[&moment.replaced.over(view)], may_go_on);
+    let advanced = merge.advance(&[&moment.replaced.over(view)], &indexes, may_go_on);
     // First, because without its moment a row may have no document.
     moment.confirm(&shard.group.state.space().space)?;
     Ok(advanced?)

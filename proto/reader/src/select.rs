@@ -137,11 +137,7 @@ impl<'a> Run<'a> {
             let order = one.position.cmp(&other.position);
             if self.selection.scan.reverse { order.reverse() } else { order }
         });
-        fn key(row: &wire::IndexItem) -> Option<(&str, Option<&str>)> {
-            row.document.as_ref().map(|document| (document.id.as_str(), document.sort.as_deref()))
-        }
-        // Two shards may have the same position in a unique index, if one of them lags or was revived.
-        all.dedup_by(|next, one| next.position == one.position && key(next) == key(one));
+        all.dedup_by(|next, one| next.position == one.position);
         *rows = all.into();
     }
 
@@ -419,9 +415,7 @@ impl<C: ReadContext> Reader<'_, C> {
                     merged.ranks.push(rank.clone());
                 }
                 merged.documents.extend(document);
-                // The next page would skip a row of the same rank.
-                let is_tied = !ranks_only && rows.front().is_some_and(|next| next.position == rank);
-                if (merged.count >= wanted || bytes >= PAGE_BYTES_MAX as usize) && !is_tied {
+                if merged.count >= wanted || bytes >= PAGE_BYTES_MAX as usize {
                     merged.after = (!rows.is_empty() || !pending.is_empty()).then_some(rank);
                     return Ok(merged);
                 }

@@ -5,15 +5,17 @@
 //! key is in its value. It goes when the document releases the value.
 //!
 //! It counts as the claim only in the shard of its value, and only while no claim is stored under the claim's own key. A
-//! split or merge stores a claim wherever one is needed, and keeps the row's key, which a page token may name. It falls
-//! back to an ordinary row only if the index becomes ready meanwhile, or the value passes from one source to another. A
-//! descending page that ends with that row then repeats it.
+//! split or merge stores a claim wherever one is needed, and may turn a claim row into an ordinary one. So queries read
+//! [`ordinary_rows`], whose order and page tokens do not depend on how a row is stored.
+
+use std::ops::{Bound, RangeBounds};
 
 use borough_node_storage::fault::defect::{self, Defect};
-use borough_node_storage::store::StoreError;
+use borough_node_storage::store::{KeyRange, Scan, StoreError};
 use borough_proto::cluster::format::Feature;
 use borough_proto::wire::{self, IndexInfo, IndexState};
 use borough_query::index::row::{Placed, claim_key, id_of_values, partition_prefix, values_of_id};
+use borough_query::index::value::encoded_len;
 use bytes::Bytes;
 use prost::Message;
 
@@ -33,9 +35,63 @@ pub fn is_claim_row(key: &[u8]) -> bool {
     matches!(key, [keys::ROW, .., END])
 }
 
-/// With several fields or elements, or in a global index, queries order equal values by their documents' keys.
+/// Only where a row has one plain value, whose end [`value_prefix`] can find.
 pub(crate) fn can_have_claim_rows(index: &IndexInfo) -> bool {
-    index.unique && !index.global && matches!(&index.fields[..], [field] if !field.array && !field.descending)
+    let is_plain =
+        |field: &wire::IndexField| !field.array && !field.descending && !index.has_ordered_ids(field);
+    index.unique && !index.global && matches!(&index.fields[..], [field] if is_plain(field))
+}
+
+/// The start of `key` that all rows of its value share. `None` for null, which has no claim.
+fn value_prefix(key: &Bytes, partition_scope: bool) -> Option<Bytes> {
+    let mut start = keys::SCOPE_BYTES;
+    if partition_scope {
+        // A hash, the length of the id, and the id.
+        start += 10 + usize::from(u16::from_be_bytes(*key.get(start + 8..)?.first_chunk()?));
+    }
+    Some(key.slice(..start + encoded_len(key.get(start..)?)?))
+}
+
+/// Scans the rows of an index that [can have claim rows](can_have_claim_rows) as if it had none.
+///
+/// It reads all rows of a value together. Beside that of its owner, those are the rows of expired documents.
+pub(super) fn ordinary_rows<'a, V: View + ?Sized>(
+    view: &'a V,
+    partition_scope: bool,
+    range: KeyRange,
+    reverse: bool,
+) -> Scan<'a> {
+    let split_value = |bound: &Bound<Bytes>| match bound {
+        Bound::Included(key) | Bound::Excluded(key) => {
+            value_prefix(key, partition_scope).filter(|value| value.len() < key.len())
+        }
+        Bound::Unbounded => None,
+    };
+    let start = split_value(&range.0).map_or_else(|| range.0.clone(), Bound::Included);
+    let end = split_value(&range.1).map_or_else(|| range.1.clone(), |value| keys::after_prefix(&value));
+    let (mut stored, mut rows) = (view.scan((start, end), reverse).peekable(), Vec::new());
+    let mut next = move || {
+        while rows.is_empty() {
+            let Some(first) = stored.next().transpose()? else { break };
+            let Some(value) = value_prefix(&first.0, partition_scope) else { return Ok(Some(first)) };
+            let mut next = Some(first);
+            while let Some(mut row) = next {
+                if is_claim_row(&row.0) {
+                    row = ClaimRow::decode(&row.0, &row.1)?.as_row();
+                }
+                rows.extend(range.contains(&row.0).then_some(row));
+                next = stored
+                    .next_if(|row| !row.as_ref().is_ok_and(|(key, _)| !key.starts_with(&value)))
+                    .transpose()?;
+            }
+            rows.sort_unstable();
+            if !reverse {
+                rows.reverse();
+            }
+        }
+        Ok(rows.pop())
+    };
+    Box::new(std::iter::from_fn(move || next().transpose()))
 }
 
 /// The key of the row that may stand for `claim`. A value that is too long for a claim's id has none.

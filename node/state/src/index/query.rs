@@ -167,7 +167,7 @@ impl Cursor {
     ) -> Result<bool, StoreError> {
         if let Some(page) = &mut self.page {
             // Finding its place again takes a step.
-            let is_complete = page.advance(&[view], |steps| steps <= budget as u64)?;
+            let is_complete = page.advance(&[view], indexes, |steps| steps <= budget as u64)?;
             if is_complete {
                 self.reply = page.reply.clone();
                 self.newest_deadline = page.parts.first().map_or(0, |part| part.newest_deadline);

@@ -30,8 +30,9 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use self::intersect::{Intersection, Lookups, Verdict};
+use super::claim_rows::{can_have_claim_rows, ordinary_rows};
 use super::rows::RowRecord;
-use super::{Index, Indexes, is_claim_row, is_row};
+use super::{Index, Indexes, is_row};
 use crate::apply::bytes_u64;
 use crate::documents::read;
 use crate::documents::record::Borrowed;
@@ -389,21 +390,26 @@ impl Merge {
     }
 
     /// Reads from one view for each shard while `may_go_on` accepts the number of steps taken, and says whether the
-    /// reply is complete.
+    /// reply is complete. `indexes` are those of any of the shards.
     ///
     /// # Errors
     /// [`StoreError`] of the engine, or `Damaged`.
     pub fn advance<V: View + ?Sized>(
         &mut self,
         views: &[&V],
+        indexes: &Indexes,
         may_go_on: impl Fn(u64) -> bool,
     ) -> Result<bool, StoreError> {
         self.test_costly(&Work::unlimited())?;
         self.lookups.refresh();
         let selector = Arc::clone(&self.selector);
-        let is_complete = match (views, selector.only_run()) {
-            (&[view], Some(run)) => self.stream(view, run, may_go_on)?,
-            _ => self.take_rows(views, may_go_on)?,
+        let with_claims = indexes
+            .by_id(selector.scan.index)
+            .map(|index| &index.info)
+            .filter(|info| can_have_claim_rows(info));
+        let is_complete = match (views, selector.only_run(), with_claims) {
+            (&[view], Some(run), None) => self.stream(view, run, may_go_on)?,
+            _ => self.take_rows(views, with_claims, may_go_on)?,
         };
         if is_complete {
             self.send_skipped();
@@ -433,16 +439,24 @@ impl Merge {
         self.test(shard, &rank, (&key[..], &record[..]), |body| record.slice_ref(body), score, work)
     }
 
-    fn take_rows<V: View + ?Sized>(
+    fn take_rows<'a, V: View + ?Sized>(
         &mut self,
-        views: &[&V],
+        views: &[&'a V],
+        with_claims: Option<&wire::IndexInfo>,
         may_go_on: impl Fn(u64) -> bool,
     ) -> Result<bool, StoreError> {
         let (selector, mut open) = (Arc::clone(&self.selector), Open::new());
         let (reverse, effort_before) = (selector.scan.reverse, self.effort);
+        let scan = |view: &'a V, range| match with_claims {
+            Some(index) => ordinary_rows(view, index.partition_scope, range, reverse),
+            None => view.scan(range, reverse),
+        };
         let (runs, mut taken) = (selector.runs.len().max(1), 0);
+        // Finding its place again may use up a chunk, which must still take a row.
+        let mut has_reopened = false;
         while self.costly.is_none()
-            && may_go_on(taken + bytes_u64((self.effort - effort_before) / STEP_BYTES))
+            && (std::mem::take(&mut has_reopened)
+                || may_go_on(taken + bytes_u64((self.effort - effort_before) / STEP_BYTES)))
         {
             taken += 1;
             let next = (self.started / runs, self.started % runs);
@@ -450,7 +464,7 @@ impl Merge {
                 let chosen = if let Some(instead) = selector.shortcut(view, run)? {
                     instead
                 } else {
-                    self.follow(next, view.scan(run.range.clone(), reverse), &mut open)?;
+                    self.follow(next, scan(view, run.range.clone()), &mut open)?;
                     if next.1 == 0 { selector.rarest_word(view)? } else { Vec::new() }
                 };
                 for run in chosen {
@@ -466,7 +480,8 @@ impl Merge {
             let Some((&view, run)) = views.get(source.0).zip(self.run(source.1)) else { continue };
             let Some(((key, value), rest)) = open.remove(&source) else {
                 let range = run.range_from(&rank, reverse);
-                self.follow(source, view.scan(range, reverse), &mut open)?;
+                self.follow(source, scan(view, range), &mut open)?;
+                has_reopened = true;
                 continue;
             };
             if self.enter((source.0, view), &rank, &key, &value)? {
@@ -485,10 +500,9 @@ impl Merge {
         key: &[u8],
         value: &[u8],
     ) -> Result<bool, StoreError> {
-        // The rows of one document's elements have the same rank. So have two shards' claim rows, if one has expired.
-        let is_next = self.last.as_deref() != Some(rank);
-        if is_next || is_claim_row(key) {
-            if is_next && !self.selector.is_range && self.last.is_some() && self.is_full() {
+        // The rows of one document's elements have the same rank.
+        if self.last.as_deref() != Some(rank) {
+            if !self.selector.is_range && self.last.is_some() && self.is_full() {
                 self.reply.resume = self.last.take().map(Bytes::from);
                 return Ok(true);
             }
@@ -557,7 +571,7 @@ impl Merge {
         if self.selector.is_repeat(&row) {
             return Ok(());
         }
-        let rest = row.document(key, value);
+        let rest = key.get(row.document_at as usize..).unwrap_or_default();
         if scan.hashes.zip(keys::parse_number(rest)).is_some_and(|(hashes, hash)| !hashes.contains(hash)) {
             return Ok(());
         }

@@ -1,8 +1,8 @@
 //! A document's row in an index, and the claim on its unique value.
 //!
 //! Rows sort by **position**: the [`partition_prefix`] if the index has that scope, the encoded values, then the hash,
-//! length and text of the id, and the sort key. A row that is also a claim has the byte 0xff in place of the key. The bytes of a descending field are
-//! inverted there, but not in its claim. An array field gives one row for each distinct element, and null gives none.
+//! length and text of the id, and the sort key. The bytes of a descending field are inverted there, but not in its claim.
+//! An array field gives one row for each distinct element, and null gives none.
 
 use std::cell::LazyCell;
 use std::collections::BTreeSet;

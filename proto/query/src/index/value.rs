@@ -107,6 +107,19 @@ impl<'a> Value<'a> {
     }
 }
 
+/// The length of the [encoding](Value::encode) with which `bytes` start. `None` for null, or if it is cut short.
+pub fn encoded_len(bytes: &[u8]) -> Option<usize> {
+    let (start, terminator) = match bytes {
+        [2 | 3, ..] => return Some(1),
+        [4, 1, ..] => return Some(2),
+        [4, 0, ..] => (4, u8::MAX),
+        [4, ..] => (4, 0),
+        [5, ..] => (1, 0),
+        _ => return None,
+    };
+    Some(start + bytes.get(start..)?.iter().position(|&byte| byte == terminator)? + 1)
+}
+
 /// Whether a JSON string has this text as it is. It has no early exit, so that it is vectorized.
 fn is_plain(text: &str) -> bool {
     text.bytes().fold(0, |found, byte| found | u8::from((byte == b'"') | (byte == b'\\') | (byte < b' ')))
@@ -139,6 +152,9 @@ mod tests {
         assert!(vectors.is_sorted_by_key(|(_, bytes)| *bytes));
         for (json, bytes) in vectors {
             assert_eq!(encoded(&[Value::from_json(json).unwrap()], Case::Ascii), bytes, "{json}");
+            let length = (json != "null").then_some(bytes.len());
+            assert_eq!(encoded_len(&[bytes, b"\xff\0"].concat()), length, "{json}");
+            assert_eq!(encoded_len(&bytes[..bytes.len() - 1]), None, "{json}");
         }
     }
 

@@ -1,13 +1,15 @@
 //! Rows that stand for claims keep values unique through writes, splits and merges.
 
+use std::sync::Arc;
+
 use borough_proto::cluster::format::V8;
 use borough_proto::wire::index_task::Task as IndexTask;
-use borough_query::index::row::{claim_owner, claims_of};
+use borough_query::index::row::{claim_owner, claims_of, partition_prefix, rows};
 use proptest::test_runner::{RngAlgorithm, TestRng};
 
 use super::*;
 use crate::index::audit::Audit;
-use crate::index::{Indexes, is_claim_row};
+use crate::index::{Indexes, Merge, Selector, is_claim_row};
 use crate::tests::ttl;
 
 type Shards = Vec<(HashRange, Shard)>;
@@ -153,6 +155,50 @@ impl Cluster {
                 }
             }
             self.check()?;
+        }
+        self.check_pages()
+    }
+
+    /// A row's position does not depend on how it is stored, and a page can start anywhere among those of its value.
+    fn check_pages(&mut self) -> Result<(), TestCaseError> {
+        let (mut all, mut tokens) = (BTreeSet::new(), vec![None]);
+        for key in (0..IDS).map(key_of) {
+            let Some(document) = self.read(&key) else { continue };
+            let (id, row) =
+                (partition_prefix(&key.id), rows(&self.info, (&document).into()).unwrap().remove(0));
+            let value = [if self.info.partition_scope { &id[..] } else { &[] }, row.values()].concat();
+            let position = Bytes::from([&value[..], &id, key.sort.unwrap().as_bytes()].concat());
+            tokens.extend([[0; 12], [u8::MAX; 12]].map(|other| Some([&value[..], &other].concat().into())));
+            tokens.push(Some(position.clone()));
+            all.insert(position);
+        }
+        for (after, reverse) in tokens.iter().flat_map(|after| [(after, false), (after, true)]) {
+            let mut found = BTreeSet::new();
+            for (_, shard) in &self.shards {
+                let scan = wire::IndexScan {
+                    collection: 1,
+                    index: self.info.id,
+                    reverse,
+                    limit: 100,
+                    ..Default::default()
+                };
+                let select = wire::Select {
+                    after: after.clone(),
+                    rows_max: 100,
+                    bytes_max: 10_000,
+                    ..Default::default()
+                };
+                let mut merge = Merge::new(Arc::new(Selector::new(scan, select).unwrap()), [self.now_ms]);
+                let indexes = Indexes::load(&shard.view).unwrap();
+                while !merge.advance(&[&shard.view], &indexes, |steps| steps < 1).unwrap() {}
+                let positions = Vec::from_iter(merge.reply.items.into_iter().map(|item| item.position));
+                prop_assert!(positions.is_sorted_by(|one, next| one != next && (one > next) == reverse));
+                found.extend(positions);
+            }
+            let follows = |position: &&Bytes| {
+                after.as_ref().is_none_or(|after| *position != after && (*position < after) == reverse)
+            };
+            prop_assert_eq!(found, all.iter().filter(follows).cloned().collect::<BTreeSet<_>>());
         }
         Ok(())
     }

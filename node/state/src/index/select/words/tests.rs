@@ -66,7 +66,7 @@ fn plan(filter: &str, order_by: &str, scan: bool) -> Selection {
 /// Reads in short chunks.
 fn reply(shard: &Shard, scan: wire::IndexScan, select: wire::Select) -> wire::IndexScanReply {
     let mut merge = Merge::new(Arc::new(Selector::new(scan, select).unwrap()), [0]);
-    while !merge.advance(&[&shard.view], |steps| steps < 4).unwrap() {}
+    while !merge.advance(&[&shard.view], &Indexes::default(), |steps| steps < 4).unwrap() {}
     merge.reply
 }
 
