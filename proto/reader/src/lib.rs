@@ -86,6 +86,18 @@ pub trait ReadContext: Send + Sync {
     }
 }
 
+#[cfg(test)]
+struct Linearizable;
+
+#[cfg(test)]
+impl ReadContext for Linearizable {
+    fn freshness(&self, _: ShardId) -> Option<wire::Freshness> {
+        None
+    }
+
+    fn observe<T>(&mut self, _: &Answer<T>) {}
+}
+
 /// Runs the reads of one request.
 pub struct Reader<'a, C> {
     pub forwarder: &'a Forwarder,

@@ -63,7 +63,6 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
 
-    use borough_net::exchange::Answer;
     use borough_proto::ClusterMap;
     use borough_proto::cluster::format;
     use borough_proto::rest::http_api::{IndexDefinition, IndexField};
@@ -72,17 +71,8 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::Linearizable;
     use crate::scripted::{Act, Cluster};
-
-    struct Linearizable;
-
-    impl ReadContext for Linearizable {
-        fn freshness(&self, _: ShardId) -> Option<wire::Freshness> {
-            None
-        }
-
-        fn observe<T>(&mut self, _: &Answer<T>) {}
-    }
 
     /// Whether an order is sorted, if shards with 10 documents and `rows` rows report `coverage` after some counting.
     async fn is_sorted(coverage: Coverage, rows: u64) -> bool {

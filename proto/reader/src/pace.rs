@@ -85,9 +85,9 @@ pub(super) fn too_costly(selection: &Selection, excess: &str) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use borough_net::exchange::{Answer, Why};
+    use borough_net::exchange::Why;
     use borough_proto::cluster::format;
-    use borough_proto::{ClusterMap, ShardId, wire};
+    use borough_proto::{ClusterMap, wire};
     use borough_query::planner::aggregate::Aggregate;
     use borough_query::planner::search::Search;
     use bytes::Bytes;
@@ -95,17 +95,7 @@ mod tests {
 
     use super::*;
     use crate::scripted::{Act, Cluster};
-    use crate::{ReadContext, Reader};
-
-    struct Linearizable;
-
-    impl ReadContext for Linearizable {
-        fn freshness(&self, _: ShardId) -> Option<wire::Freshness> {
-            None
-        }
-
-        fn observe<T>(&mut self, _: &Answer<T>) {}
-    }
+    use crate::{Linearizable, Reader};
 
     #[test]
     fn one_long_wait_is_not_the_cost_of_the_query() {
