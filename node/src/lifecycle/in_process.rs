@@ -2,7 +2,7 @@
 //!
 //! The router's tasks never enter the node's queues, so a flood of HTTP requests cannot delay a heartbeat. Its reads
 //! are polled on its threads, but inside the node's runtime: whatever they start, such as a stream to a peer, is
-//! the node's. The one exception is the confirmation of a lone read (`raft/confirm.rs`).
+//! the node's. The one exception is the confirmation of a lone read (`raft/leadership/confirm.rs`).
 
 use std::io;
 use std::net::SocketAddr;

@@ -50,7 +50,7 @@ pub fn changes(catalog: &wire::Catalog, map: &wire::ClusterMap, observed: &Obser
     catalog.operations.iter().filter(|operation| is_open_build(operation)).filter_map(change).collect()
 }
 
-/// See `state/index/misfits.rs` for the rounds. Writes wait in an even one, so it lasts only while the build can end.
+/// See `node/state/src/index/misfits.rs` for the rounds. Writes wait in an even one, so it lasts only while the build can end.
 fn next(
     map: &wire::ClusterMap,
     build: &wire::Operation,

@@ -13,7 +13,7 @@
 //! certain mistake stays one, but a read gets only a warning for it if other documents have the literal name.
 //!
 //! The planner makes a [`PathCheck`] for each path. Each node updates its copy with [`observe`], and sends it
-//! back. `exchange/reader/select/paths.rs` decides on the merged copies. A path with a leading dot is taken as it is meant.
+//! back. `proto/reader/src/select/paths.rs` decides on the merged copies. A path with a leading dot is taken as it is meant.
 
 use borough_proto::data::time::Time;
 use borough_proto::wire::{FieldKind, PathCheck, PathUse};

@@ -11,7 +11,7 @@
 //! document meets `age IS STRING` and some document meets `age IS NUMBER`. A query that suits its documents is therefore
 //! never doubted.
 //!
-//! `exchange/reader/select/paths.rs` runs those filters, and then warns or refuses.
+//! `proto/reader/src/select/paths.rs` runs those filters, and then warns or refuses.
 
 use std::collections::BTreeSet;
 

@@ -285,7 +285,7 @@ impl<'a> Scope<'a> {
         select.set_tokenizer(self.tokenizer(index));
         // A read by ids returns documents in the order of a scan, so each can continue from the other's page token. The
         // choice of ids is added after the fingerprint is computed, because a different fingerprint would refuse that
-        // token. The choice has no values yet: the reader fills in the ids of each shard (`exchange/reader/walk.rs`).
+        // token. The choice has no values yet: the reader fills in the ids of each shard (`proto/reader/src/walk.rs`).
         if ids.is_some() {
             select.choices.push(wire::Choice { rank: Some(0), ..Default::default() });
         }
