@@ -316,7 +316,7 @@ impl Cut {
         let latest_ms = ahead_ms.max(self.time_ms);
         is_future(latest_ms, now_ms).then(|| {
             format!(
-                "cut {} has a shard whose time is in the future, at {}; documents written there meanwhile expire late, \
+                "backup {} has a shard whose time is in the future, at {}; documents written there meanwhile expire late, \
                  and delayed retries run late, because they count from that time",
                 self.number,
                 format_time(latest_ms)
@@ -352,7 +352,7 @@ fn envelope(format: u32, content: &str) -> Vec<u8> {
 
 pub fn encode_json(format: u32, content: &impl Serialize) -> Result<Vec<u8>> {
     let bytes = envelope(format, &serde_json::to_string(content)?);
-    anyhow::ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the backup has too many files for one cut");
+    anyhow::ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "the backup has too many files");
     Ok(bytes)
 }
 

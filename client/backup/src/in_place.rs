@@ -55,8 +55,8 @@ use crate::erasures::Erasures;
 use crate::restore::point::{self, Scope};
 use crate::{Event, Observer, Point, Storage, cluster_time_ms};
 
-const NO_CUT: &str = "a collection had writes by then, but no cut has it; it is a restored copy, or was both created and \
-                      deleted between two cuts";
+const NO_CUT: &str = "a collection had writes by then, but no backup has it; it is a restored copy, or was both created and \
+                      deleted between two backups";
 
 /// What to restore, and to which point.
 #[derive(Default)]

@@ -103,7 +103,7 @@ pub async fn restore(
     let subscriptions = subscriptions::select(cut, options);
     let job = Job { client, storage, options, observer, plan: &plan, collections, subscriptions };
     match unfinished {
-        Some(_) => observer(Event::Notice(format!("resuming the restore of cut {}", cut.number))),
+        Some(_) => observer(Event::Notice(format!("resuming the restore of backup {}", cut.number))),
         // Refuse now, not after the verification.
         None => drop(job.replaced().await?),
     }
@@ -278,7 +278,7 @@ impl Job<'_> {
         // The cut is reported as a notice, because scripts that read a restore's output expect no cut event.
         let observer = |event| match event {
             Event::Cut(cut) => {
-                (self.observer)(Event::Notice(format!("saved the latest changes as cut {}", cut.cut)))
+                (self.observer)(Event::Notice(format!("saved the latest changes as backup {}", cut.cut)))
             }
             Event::Notice(_) | Event::Warning(_) => (self.observer)(event),
             _ => {}

@@ -233,7 +233,7 @@ impl<'a> Standby<'a> {
         );
         ensure!(
             !next.full || plan.cut.positions.highest(HashRange::ALL) >= last.floor,
-            "the newest cut in {storage} is older than the standby's; nothing was changed"
+            "the newest backup in {storage} is older than the standby's; nothing was changed"
         );
         let observer = if next.full { self.observer } else { &drop };
         check_files(storage, &plan, false, observer).await?.pop().map_or(Ok(()), Err)?;
@@ -271,7 +271,7 @@ impl<'a> Standby<'a> {
             }
         } else if reloads {
             let text = format!(
-                "cut {} cannot be continued, so chain {} is loaded in full",
+                "backup {} cannot be continued, so chain {} is loaded in full",
                 last.cut, plan.cut.chain
             );
             (self.observer)(Event::Notice(text));
@@ -351,7 +351,7 @@ impl<'a> Standby<'a> {
         }
         for name in cut.restoring.iter().filter(|name| !self.lacking.contains(name)) {
             (self.observer)(Event::Notice(format!(
-                "cut {} lacks collection {name}, because of a restore on the primary; if you promote this cut, restore it from an earlier one, and create any references to it again",
+                "backup {} lacks collection {name}, because of a restore on the primary; if you promote the standby now, restore the collection from an earlier backup, and create any references to it again",
                 cut.number
             )));
         }

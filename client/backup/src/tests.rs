@@ -236,7 +236,7 @@ async fn a_time_selects_the_last_cut_at_or_before_it_even_if_the_head_lags() {
     }
     assert_eq!(backup.version_at(Point::Latest).await, Ok(6));
     assert_eq!(backup.cut_until(999).await, Ok(None));
-    assert!(backup.version_at(Point::Cut(7)).await.unwrap_err().contains("has no cut"));
+    assert!(backup.version_at(Point::Cut(7)).await.unwrap_err().contains("has no backup 7"));
 }
 
 #[tokio::test]
@@ -287,7 +287,10 @@ async fn a_time_is_found_across_cuts_from_the_future() {
     }
     for (day, cut) in [(3, 3), (20, 12)] {
         let refusal = backup.version_at(Point::Moment(day * DAY_MS)).await.unwrap_err();
-        assert!(refusal.contains("--cut") && refusal.contains(&format!("cut {cut} is dated")), "{refusal}");
+        assert!(
+            refusal.contains("--cut") && refusal.contains(&format!("backup {cut} is dated")),
+            "{refusal}"
+        );
         assert_eq!(backup.version_at(Point::Cut(cut)).await, Ok(cut));
     }
 }

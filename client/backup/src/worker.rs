@@ -123,7 +123,7 @@ impl<'a> Worker<'a> {
         restoring.retain(|name| !cut.collections.contains(name));
         for name in &restoring {
             self.notice(format!(
-                "this cut lacks collection {name}, which is being restored; the next backup afterwards includes it"
+                "this backup lacks collection {name}, which is being restored; the next backup afterwards includes it"
             ));
         }
         // An old chain may hold the only copy of those collections.
@@ -334,7 +334,7 @@ impl<'a> Worker<'a> {
         ensure!(
             found.unwrap_or(0) >= last,
             hinted(
-                format!("backups have vanished from {}, where cut {last} was stored", self.storage),
+                format!("backups have vanished from {}, where backup {last} was stored", self.storage),
                 "check the location, and that its disk is mounted; to start afresh there, run the backup once with --full"
             )
         );
@@ -343,7 +343,7 @@ impl<'a> Worker<'a> {
 
     async fn end_chain(&self, old: &Chain, new: &mut Chain) -> Result<()> {
         if let Err(error) = Box::pin(self.add_bridge(old, new)).await {
-            self.notice(format!("the times since the last cut cannot be restored, and a standby will have to load the new chain in full: {error}"));
+            self.notice(format!("the times since the last backup cannot be restored, and a standby will have to load the new chain in full: {error}"));
         }
         self.client.end_chain(&old.name).await?;
         if old.cuts.is_empty() && old.head.is_ok() {

@@ -239,18 +239,18 @@ END""")
 
         back_up, give_disk = examples("installation.md", "Backups")
         follow(primary, give_disk + back_up)
-        self.expect_logged(primary, "backup@hourly", "cut 1 ")
+        self.expect_logged(primary, "backup@hourly", "backup 1 at ")
         primary.shell(f"""
             if sudo -u borough-sink cat /etc/borough/backup/backup.key || sudo -u borough-sink ls {BACKUPS}; then false; fi
         """)
 
         primary.send("encryption.key", second)
         follow(second, *examples("installation.md", "The standby"))
-        self.expect_logged(second, "standby", "installed cut 1 ")
+        self.expect_logged(second, "standby", "installed backup 1 ")
         # `--keep` must see the standby's mark.
         primary.shell(f"sudo -u borough-backup sh -c 'cat {BACKUPS}/standbys/*'")
         primary.admin("""borough put users 2 '{"name":"Grace"}'; systemctl restart borough-backup@hourly""")
-        self.expect_logged(second, "standby", "installed cut 2 ")
+        self.expect_logged(second, "standby", "installed backup 2 ")
         second.admin("borough standby promote --installed")
         self.expect(second, "standby", ActiveState="inactive", Result="success")
         self.assertIn("Grace", eventually(lambda: second.admin("borough get users 2")))

@@ -53,7 +53,7 @@ fn choose(cuts: &[Dated], time_ms: u64, now_ms: u64) -> Result<Option<u64>> {
         let stood_still = later.iter().flatten().next().is_some_and(|&(_, later_ms)| later_ms == cut_ms);
         if is_future(cut_ms, bound_ms) || stood_still {
             bail!(
-                "cut {number} is dated {} by a wrong clock, so it may have been taken before {}",
+                "backup {number} is dated {} by a wrong clock, so it may have been taken before {}",
                 format_time(cut_ms),
                 format_time(time_ms)
             );
@@ -66,7 +66,7 @@ fn choose(cuts: &[Dated], time_ms: u64, now_ms: u64) -> Result<Option<u64>> {
         earlier.find(|&&(_, cut_ms)| is_future(cut_ms, time_ms) && !is_future(cut_ms, bound_ms))
     {
         bail!(
-            "cut {chosen} is dated earlier than cut {number} of {}, so a clock was wrong",
+            "backup {chosen} is dated earlier than backup {number} of {}, so a clock was wrong",
             format_time(*cut_ms)
         );
     }
@@ -102,7 +102,7 @@ mod tests {
             match (choose(&cuts, wanted * HOUR, 100 * HOUR), expected) {
                 (Ok(found), Ok(cut)) => assert_eq!(found, Some(cut), "{hours:?} at {wanted}"),
                 (Err(error), Err(cut)) => {
-                    assert!(error.to_string().starts_with(&format!("cut {cut} ")), "{error}")
+                    assert!(error.to_string().starts_with(&format!("backup {cut} ")), "{error}")
                 }
                 (result, _) => panic!("{hours:?} at {wanted}: {result:?}"),
             }

@@ -120,11 +120,11 @@ impl Survey {
             format!("nothing was changed\nhint: restore one of those with --cut {first} or --cut {last}");
         ensure!(
             !lacks_times,
-            "the changes between cuts {first} and {last} were backed up without their times, by an older release; {remedy}"
+            "the changes between backups {first} and {last} were stored without their times, by an older release; {remedy}"
         );
         ensure!(
             latest_ms <= cut.time_ms,
-            "a shard's time was in the future between cuts {first} and {last}; {remedy}"
+            "a shard's time was in the future between backups {first} and {last}; {remedy}"
         );
         // Including one part can require others, so this repeats until nothing is added. A removal may depend on a
         // write that is itself a part. Such a write is recorded after the entry that prepared it, so positions do not

@@ -22,7 +22,7 @@ use crate::chains::chain::head_file;
 use crate::format::{Cut, Damage, DataFile};
 use crate::{Chain, Storage, now_ms};
 
-const CHOOSE: &str = "cannot tell which cut to restore, so choose one with --cut";
+const CHOOSE: &str = "cannot tell which backup to restore, so choose one with --cut";
 
 /// What to restore.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Plan {
                     if plan.checksum.is_some()
                         && (cut.previous != plan.checksum || cut.after != plan.cut.positions)
                     {
-                        let problem = "damaged: does not continue the cut before it";
+                        let problem = "damaged: does not continue the backup before it";
                         plan.damage.push(Damage::new(&chain.cut_file(cut.number), problem));
                     }
                     if plan.damage.is_empty() {
@@ -134,7 +134,7 @@ impl Plan {
                 return refuse_damage(number, &plan.damage).map(|()| plan);
             }
         }
-        let wanted = wanted.map_or("finished backup".to_owned(), |number| format!("cut {number}"));
+        let wanted = wanted.map_or("finished backup".to_owned(), |number| format!("backup {number}"));
         bail!("{storage} has no {wanted}; see `borough backup list`")
     }
 
@@ -142,7 +142,7 @@ impl Plan {
         let checksum = self.checksum.as_deref().unwrap_or_default();
         ensure!(
             pin.is_none_or(|pin| pin.eq_ignore_ascii_case(checksum)),
-            "cut {} does not match --pin; nothing was changed\nhint: give the pinned cut's number with --cut; if it \
+            "backup {} does not match --pin; nothing was changed\nhint: give the pinned backup's number with --cut; if it \
              is this one, the backup was altered or replaced",
             self.cut.number
         );
@@ -155,7 +155,7 @@ impl Plan {
         if self.cut.keys.is_empty() || listed.is_none() || listed == self.cut.bridge {
             return Ok(());
         }
-        Err(Damage::new(&head_file(&chain.name), "damaged: its bridge is not the one that the cuts name"))
+        Err(Damage::new(&head_file(&chain.name), "damaged: its bridge is not the one that the backups name"))
     }
 
     /// A plan that reads those of `files` that can hold `id`.
@@ -181,8 +181,8 @@ impl Plan {
 pub(crate) fn refuse_damage(cut: u64, damage: &[Damage]) -> Result<()> {
     ensure!(
         damage.is_empty(),
-        "cut {cut} cannot be restored; nothing was changed\n{}hint: replace these files from a copy, or choose \
-         another cut with --cut",
+        "backup {cut} cannot be restored; nothing was changed\n{}hint: replace these files from a copy, or choose \
+         another backup with --cut",
         damage.iter().map(|damage| format!("{damage}\n")).collect::<String>()
     );
     Ok(())

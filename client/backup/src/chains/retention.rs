@@ -97,12 +97,12 @@ async fn expired<'a>(
             }
         }
         let doubt = match believed_ms {
-            None => "its last cut and all later ones are dated in the future",
+            None => "its last backup and all later ones are dated in the future",
             Some(time_ms) if between(time_ms, now_ms) <= keep => break,
             Some(time_ms)
                 if between(time_ms, before_pause(storage, &finished, keep, now_ms).await?) <= keep =>
             {
-                "only a sudden step in the cuts' times makes it older than --keep"
+                "only a sudden step in the backups' times makes it older than --keep"
             }
             Some(_) => {
                 expired.push(*chain);

@@ -61,7 +61,7 @@ pub(crate) async fn plan(
     {
         let number = plan.cut.number;
         observer(Event::Notice(format!(
-            "skipping cut {number}, which was taken around a restore; to restore it, use --cut {number}"
+            "skipping backup {number}, which was taken around a restore; to restore it, use --cut {number}"
         )));
         plan = Plan::at(storage, Point::Cut(number.saturating_sub(1)), now_ms, None).await?;
     }

@@ -83,7 +83,7 @@ fn resolve(
 ) -> Result<IndexInfo, String> {
     let name = reference.definition.to.as_str();
     if name.is_empty() {
-        return Err("the cut lacks its target, which was being restored".to_owned());
+        return Err("the backup lacks its target, which was being restored".to_owned());
     }
     // With `--as`, the source itself may have taken that name.
     let existing = map.collection(name).map(|info| info.id).filter(|&id| id != source);

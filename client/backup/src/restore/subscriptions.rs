@@ -55,7 +55,7 @@ pub fn report(subscription: &Subscription, ids: &[u64], map: &ClusterMap) -> Eve
     }
     let mut text = format!("restored subscription {name} of collection {collection}");
     if *missing > 0 {
-        text += &format!("; it had dropped {missing} events before the cut");
+        text += &format!("; it had dropped {missing} events before the backup");
     }
     Event::Notice(text)
 }

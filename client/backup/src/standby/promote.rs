@@ -94,7 +94,7 @@ impl Standby<'_> {
             if let Some(from) = storage {
                 match Box::pin(self.follow(from)).await {
                     Err(error) if force => {
-                        self.warn(format!("cannot install the newest cut: {error:#}"));
+                        self.warn(format!("cannot install the newest backup: {error:#}"));
                         storage = None;
                     }
                     result => drop(result?),
@@ -132,7 +132,7 @@ impl Standby<'_> {
         let age = age(round.time_ms);
         if age < RECENT {
             self.warn(format!(
-                "the primary took cut {} only {:.1} s ago, so it may still be running; stop it, or both clusters \
+                "the primary took backup {} only {:.1} s ago, so it may still be running; stop it, or both clusters \
                  accept writes",
                 round.cut,
                 age.as_secs_f64()
@@ -140,7 +140,7 @@ impl Standby<'_> {
         } else {
             // A primary that is backed up every hour looks the same from here as a dead one.
             self.warn(format!(
-                "cut {} is {} s old, but that does not prove that the primary has stopped; if it is running, stop it, or \
+                "backup {} is {} s old, but that does not prove that the primary has stopped; if it is running, stop it, or \
                  both clusters accept writes",
                 round.cut,
                 age.as_secs()
@@ -171,14 +171,14 @@ impl Standby<'_> {
             chains.last().and_then(|chain| chain.last()).filter(|&newest| newest > round.cut)
         {
             self.warn(format!(
-                "the primary has gone on to cut {newest}, which this cluster lacks; if it is still running, stop it"
+                "the primary has gone on to backup {newest}, which this cluster lacks; if it is still running, stop it"
             ));
         }
         let (plan, _) = rounds::plan(storage, &chains, round).await?;
         self.report_defects(&plan.cut, cluster_time_ms(self.client).await?);
         for Subscription { name, missing, .. } in plan.cut.subscriptions.iter().flatten() {
             if *missing > 0 {
-                let text = format!("subscription {name} had dropped {missing} events before the cut");
+                let text = format!("subscription {name} had dropped {missing} events before the backup");
                 (self.observer)(Event::Notice(text));
             }
         }
@@ -191,13 +191,13 @@ fn check_force(View { restore, round, .. }: &View, force: bool) -> Result<()> {
     let cut = round.cut;
     ensure!(
         round.number > 1,
-        "cut {cut} is only partly installed, and the standby has no earlier one; finish it with --from\nhint: if the \
-         backup is lost, stop the nodes, and `borough recover` reads the documents that have arrived"
+        "backup {cut} is only partly installed, and the standby has no earlier one; finish it with --from\nhint: if the \
+         backup storage is lost, stop the nodes, and `borough recover` reads the documents that have arrived"
     );
     let result = if restore.previous.is_some() { "what it held before" } else { "the part that has arrived" };
     ensure!(
         force,
-        "cut {cut} is only partly installed; finish it with --from\nhint: if the backup is lost, --force promotes the \
+        "backup {cut} is only partly installed; finish it with --from\nhint: if the backup storage is lost, --force promotes the \
          standby with {result}, and reports what may be partial"
     );
     Ok(())

@@ -113,7 +113,6 @@ fn settings(variables: &Variables, options: &StorageOptions) -> Result<HashMap<K
     if is_amazon {
         settings.entry(Key::Checksum).or_insert_with(|| "sha256".to_owned());
     }
-    // Not every server has `POST ?delete`.
     // Not every S3 server supports bulk deletion. With `AWS_DISABLE_BULK_DELETE=false`, one request deletes
     // up to 1,000 objects.
     settings.entry(Key::DisableBulkDelete).or_insert_with(|| "true".to_owned());

@@ -133,7 +133,7 @@ impl Worker<'_> {
             }
             after.clone_from(&cut.positions);
         }
-        bail!("erasures have overtaken {ROUNDS_MAX} cuts in a row; pause them, and run the backup again")
+        bail!("erasures have overtaken {ROUNDS_MAX} attempts in a row; pause them, and run the backup again")
     }
 
     /// Stores the changes from `after` up to `cut`, and adds their files to `files`. The changes of an id stay in

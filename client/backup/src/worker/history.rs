@@ -25,7 +25,7 @@ impl Worker<'_> {
         match self.client.definition_changes(since, epoch).await? {
             Some(changes) => cut.add_history(since, changes.into_iter().map(Change::from).collect(), base),
             None => (self.observer)(Event::Warning(format!(
-                "the cluster has dropped changes of definitions since cut {number}, so restoring a moment since then \
+                "the cluster has dropped changes of definitions since backup {number}, so restoring a moment since then \
                  may need --definitions"
             ))),
         }

@@ -162,7 +162,7 @@ impl Worker<'_> {
         ensure!(
             !chain.cuts.is_empty(),
             hinted(
-                "the changes since the last cut are in an unfinished full backup",
+                "the changes since the last finished backup are in an unfinished full backup",
                 "finish it with `borough backup run`"
             )
         );
@@ -170,8 +170,8 @@ impl Worker<'_> {
         // A restore may also have the keys of older chains.
         let storage = self.storage.encrypting_to(&head.keys).ok_or_else(|| {
             hinted(
-                "that time is after the last cut, and an incremental backup needs all the keys of its chain",
-                "give those with --key-file, or wait for the backup job's next cut",
+                "that time is after the last backup, and an incremental one needs all the keys of its chain",
+                "give those with --key-file, or wait for the job's next backup",
             )
         })?;
         head.authenticate(&storage.keys, &chain.name)?;
@@ -189,7 +189,7 @@ impl Worker<'_> {
 fn lost(last: &Cut) -> anyhow::Error {
     let (number, time) = (last.number, format_time(last.time_ms));
     anyhow!(
-        "this cluster does not have the changes since cut {number} of {time}; nothing was changed\nhint: restore that \
-         cut with --cut {number}"
+        "this cluster does not have the changes since backup {number} of {time}; nothing was changed\nhint: restore that \
+         backup with --cut {number}"
     )
 }

@@ -16,17 +16,17 @@ use super::{CertDir, Target};
 pub enum BackupCommand {
     /// Back up the cluster while it serves requests
     ///
-    /// The first run copies everything, and later runs copy only the changes. Each ends with a cut: one moment
-    /// across all shards that you can restore. An interrupted run resumes. The nodes' gRPC addresses must be
-    /// reachable from this machine.
+    /// The first run copies everything, and later runs copy only the changes. Each backup has a number, and holds
+    /// one moment across all shards. An interrupted run resumes. The nodes' gRPC addresses must be reachable from
+    /// this machine.
     #[command(after_help = "Example:\n  borough backup run --to /var/backups/borough --every 1h --keep 30d")]
     Run(Box<BackupArgs>),
-    /// List the cuts and the times that can be restored
+    /// List the backups and the times that can be restored
     #[command(after_help = "Example:\n  borough backup list --from /var/backups/borough")]
     List {
         #[command(flatten)]
         source: BackupSource,
-        /// List every cut, not only the first and the last 20 of each chain (--json always does)
+        /// List every backup, not only the first and the last 20 of each chain (--json always does)
         #[arg(long)]
         all: bool,
     },
@@ -61,10 +61,10 @@ pub struct BackupArgs {
     /// A directory, file:///PATH or s3://BUCKET/PREFIX
     #[arg(long, value_name = "URL")]
     pub to: String,
-    /// Keep running, and take a cut at this interval, such as 15m or 1h, or earlier to avoid a gap
+    /// Keep running, and take a backup at this interval, such as 15m or 1h, or earlier to avoid a gap
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub every: Option<Duration>,
-    /// Keep running, and take a cut every 10 seconds
+    /// Keep running, and take a backup every 10 seconds
     #[arg(long, conflicts_with = "every")]
     pub continuous: bool,
     /// Stop recording changes afterwards. The next backup to this location is a full one
@@ -79,7 +79,7 @@ pub struct BackupArgs {
     /// Keep every moment of this period, such as 30d, and delete older chains except the newest [default: delete none]
     #[arg(long, value_name = "DURATION", value_parser = keep)]
     pub keep: Option<Duration>,
-    /// Share full backups among N workers. Worker 1 takes the cuts
+    /// Share full backups among N workers. Worker 1 finishes them, and takes the incremental ones
     #[arg(long, value_name = "K/N", default_value = "1/1")]
     pub part: Part,
     /// Serve /metrics at this address
@@ -111,11 +111,11 @@ pub struct BackupArgs {
 pub struct RestoreArgs {
     #[command(flatten)]
     pub source: BackupSource,
-    /// The cut to restore, as shown by `backup list` [default: the latest]
+    /// The number of the backup to restore, as shown by `backup list` [default: the latest]
     #[arg(long, value_name = "N")]
     pub cut: Option<u64>,
     /// Restore the state at this moment: '2026-03-01 14:30:05' (UTC), '2026-03-01 14:30 Europe/Paris', RFC 3339,
-    /// Unix time or '10m ago'. If it is after the last cut, an incremental backup is taken first
+    /// Unix time or '10m ago'. If it is after the last backup, an incremental one is taken first
     #[arg(long, value_name = "TIME", value_parser = typed_time, conflicts_with = "cut")]
     pub at: Option<TypedTime>,
     /// Undo only the changes between --at and this time, in place, and keep later ones
@@ -131,7 +131,7 @@ pub struct RestoreArgs {
     /// Always refused, with the flags to use instead
     #[arg(long, hide = true, value_parser = removed_time)]
     pub time: Option<u64>,
-    /// Refuse unless the cut has this pin, which `backup run` printed
+    /// Refuse unless the backup has this pin, which `backup run` printed
     #[arg(long, value_name = "SHA256", value_parser = pin)]
     pub pin: Option<String>,
     /// Put this id's documents back in place, and change nothing else
@@ -152,8 +152,8 @@ pub struct RestoreArgs {
     /// Also restore the data that was erased after that point, which is otherwise left out
     #[arg(long)]
     pub even_if_erased: bool,
-    /// If the backups cannot tell which definitions held at the time of --at, use those of this cut
-    #[arg(long, value_enum, value_name = "CUT")]
+    /// If the backups cannot tell which definitions held at the time of --at, use those of the backup before or after it
+    #[arg(long, value_enum, value_name = "WHICH")]
     pub definitions: Option<Definitions>,
     /// Restore only this collection. With --partition or --until, separate several by commas
     #[arg(long, value_name = "NAME")]
@@ -202,7 +202,7 @@ pub struct RecoverArgs {
 
 #[derive(Debug, Subcommand)]
 pub enum StandbyCommand {
-    /// Install each new cut of a backup in this cluster
+    /// Install each new backup of the primary in this cluster
     ///
     /// The cluster must be empty at first. It serves no documents until it is promoted. Runs until it is stopped or
     /// the standby is promoted, and retries after failures. A new run resumes.
@@ -216,7 +216,7 @@ pub enum StandbyCommand {
         #[command(flatten)]
         cluster: NodeAccess,
     },
-    /// Show the standby's cut and its age, and the newest cut of the backup
+    /// Show which backup the standby has installed, its age, and the location's newest backup
     #[command(after_help = "Example:\n  borough standby status --from s3://backups/production")]
     Status {
         #[command(flatten)]
@@ -224,19 +224,19 @@ pub enum StandbyCommand {
         #[command(flatten)]
         cluster: NodeAccess,
     },
-    /// Install the newest cut and start serving it
+    /// Install the newest backup and start serving it
     ///
-    /// Stop the primary first: nothing else keeps both clusters from accepting writes. Writes after the cut are lost.
-    /// This cannot be undone. The command can be repeated, for example after an interruption.
+    /// Stop the primary first: nothing else keeps both clusters from accepting writes. Writes after that backup are
+    /// lost. This cannot be undone. The command can be repeated, for example after an interruption.
     #[command(after_help = "Example:\n  borough standby promote --from s3://backups/production")]
     Promote {
         /// A directory, file:///PATH or s3://BUCKET/PREFIX
         #[arg(long, value_name = "URL", required_unless_present_any = ["installed", "force"])]
         from: Option<String>,
-        /// Promote the cut that is installed, if the backup is damaged or out of reach
+        /// Promote with the backup that is installed, if the backup storage is damaged or out of reach
         #[arg(long, conflicts_with = "from")]
         installed: bool,
-        /// Promote even if a cut is only partly installed or --from fails, and report what may be partial
+        /// Promote even if a backup is only partly installed or --from fails, and report what may be partial
         #[arg(long)]
         force: bool,
         /// Print JSON, one object per line
@@ -253,15 +253,15 @@ pub enum StandbyCommand {
 pub enum Expiry {
     /// At their original time
     Absolute,
-    /// After the time they had left at the cut
+    /// After the time they had left at the restored moment
     Remaining,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Definitions {
-    /// The cut before that time
+    /// The backup before that time
     Earlier,
-    /// The cut after that time
+    /// The backup after that time
     Later,
 }
 
@@ -339,7 +339,7 @@ fn typed_time(text: &str) -> Result<TypedTime, String> {
 
 fn removed_time(_: &str) -> Result<u64, &'static str> {
     Err(
-        "--time was removed; use --at TIME for the state at that time, or --cut N for a cut that `borough backup list` shows",
+        "--time was removed; use --at TIME for the state at that time, or --cut N for a backup that `borough backup list` shows",
     )
 }
 

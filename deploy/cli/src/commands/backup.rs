@@ -197,14 +197,14 @@ pub async fn restore(args: RestoreArgs) -> Result<()> {
     };
     if args.replace {
         crate::exit::warn(
-            "--replace deletes existing collections of the restored names, with all writes since the cut",
+            "--replace deletes existing collections of the restored names, with all writes since the restored moment",
         );
     }
     let observer = |event| output.show(event);
     let restored =
         Box::pin(borough_backup::restore(&connection.client, &storage, &options, &observer)).await?;
     let names = restored.collections.join(", ");
-    let what = if args.at.is_some() { "the state".to_owned() } else { format!("cut {}", restored.cut) };
+    let what = if args.at.is_some() { "the state".to_owned() } else { format!("backup {}", restored.cut) };
     let text = format!("restored {what} of {}: {names}", format_time(restored.time_ms));
     // A closed stdout is no failure, so it must not hide one.
     let printed = output.result("restored", &restored, &text);

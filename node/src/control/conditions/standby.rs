@@ -6,7 +6,7 @@ use borough_proto::rest::http_api::StandbyInfo;
 use super::Facts;
 
 const PROMOTE: &str = "if `borough standby promote` has stopped, run it again";
-const LOAD: &str = "keep `borough standby run` running until it has installed a cut";
+const LOAD: &str = "keep `borough standby run` running until it has installed a backup";
 const FOLLOW: &str = "check that `borough standby run` and the primary's `borough backup run` work; `borough standby \
                       status` shows which is behind; if backups are rare, raise standby-lag-max";
 
@@ -22,15 +22,18 @@ pub(super) fn conditions(facts: &Facts<'_>) -> Vec<Condition> {
     let (message, remedy) = match standby.lag_seconds {
         _ if facts.config.standby_lag_max.is_zero() => return Vec::new(),
         None if standby.state == "loading" => {
-            ("the standby has not finished its full load, so it holds no whole cut".to_owned(), LOAD)
+            ("the standby has not finished its full load, so it holds no complete backup".to_owned(), LOAD)
         }
-        None => {
-            ("the standby's last whole cut is dated in the future, so its lag is unknown".to_owned(), FOLLOW)
-        }
+        None => (
+            "the standby's last complete backup is dated in the future, so its lag is unknown".to_owned(),
+            FOLLOW,
+        ),
         Some(lag) if lag > lag_max || (age_max > 0.0 && lag > age_max) => {
             let lag = text::duration(lag as u64);
             (
-                format!("the standby's last whole cut is {lag} old, so a failover may lose the writes since"),
+                format!(
+                    "the standby's last complete backup is {lag} old, so a failover may lose the writes since"
+                ),
                 FOLLOW,
             )
         }

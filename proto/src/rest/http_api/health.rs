@@ -173,10 +173,10 @@ impl StandbyInfo {
 
 impl std::fmt::Display for StandbyInfo {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "standby of cluster {}; {} cut {}; ", self.primary, self.state, self.cut)?;
+        write!(f, "standby of cluster {}; {} backup {}; ", self.primary, self.state, self.cut)?;
         match self.lag_seconds {
             Some(seconds) => write!(f, "lag {}", text::duration(seconds as u64)),
-            None if self.state == "loading" => f.write_str("no whole cut yet"),
+            None if self.state == "loading" => f.write_str("no complete backup yet"),
             None => f.write_str("lag unknown"),
         }
     }

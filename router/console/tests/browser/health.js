@@ -84,7 +84,7 @@ test("a standby shows its role and lag, and is not told to take backups", async 
   standby.run("standby", "run", `--router=${standby.url}`, `--from=${dir}`);
   const user = await visit(t, standby);
   await user.page.locator("#health").getByText("Standby").waitFor();
-  await user.sees("the standby's last whole cut is");
+  await user.sees("the standby's last complete backup is");
   await user.press("Health", "link");
   await user.sees("1, installed");
   assert.equal(await user.page.getByText("No backup has finished").count(), 0);

@@ -39,7 +39,7 @@ impl Between {
     pub fn describe(&self, later: u64, observer: Observer<'_>) {
         if self.moment.erased_writes > 0 {
             observer(Event::Warning(format!(
-                "an erasure has since removed {} of the writes between cut {} and that moment; their documents are missing, \
+                "an erasure has since removed {} of the writes between backup {} and that moment; their documents are missing, \
                  also from transactions",
                 self.moment.erased_writes,
                 later - 1
@@ -75,8 +75,8 @@ impl Plan {
         };
         let Some(mut plan) = plan else {
             bail!(
-                "no backup has the changes between cut {number} of {} and {time}; nothing was changed\nhint: restore that \
-                 cut with --cut {number}, or see `borough backup list`",
+                "no backup has the changes between backup {number} of {} and {time}; nothing was changed\nhint: restore that \
+                 backup with --cut {number}, or see `borough backup list`",
                 format_time(earlier.time_ms)
             );
         };
@@ -87,7 +87,7 @@ impl Plan {
         let mut earlier = storage.unseal(earlier).await?;
         ensure!(
             earlier.times_ahead.as_ref().is_none_or(|times| times.highest(HashRange::ALL) <= time_ms),
-            "a shard's time was ahead of {time} at cut {number}; nothing was changed\nhint: restore with --cut {number} \
+            "a shard's time was ahead of {time} at backup {number}; nothing was changed\nhint: restore with --cut {number} \
              or --cut {last}"
         );
         // These pages may have been read after the moment.

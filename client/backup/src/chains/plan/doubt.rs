@@ -113,7 +113,7 @@ impl Doubt {
         }
         if !written.is_empty() {
             let text = format!(
-                "neither cut has {} of the collections that were written to, so neither restores them",
+                "neither backup has {} of the collections that were written to, so neither restores them",
                 written.len()
             );
             let unknown = Some(Unknown::Collection);
@@ -137,8 +137,9 @@ impl Doubt {
         let sources: HashSet<_> =
             queued.iter().filter(|(id, _)| !known.contains(*id)).filter_map(|(_, source)| *source).collect();
         for Collection { name, .. } in earlier.collections.iter().filter(|old| sources.contains(&old.id)) {
-            let text =
-                format!("neither cut has a subscription of {name} that got events, so neither restores it");
+            let text = format!(
+                "neither backup has a subscription of {name} that got events, so neither restores it"
+            );
             let unknown = Some(Unknown::Subscription);
             self.differences.push(Difference { collection: name.clone(), text, is_replaced: false, unknown });
         }
@@ -178,9 +179,9 @@ impl Plan {
         let (first, last) = (doubt.later.number - 1, doubt.later.number);
         let chosen = match side {
             None => bail!(
-                "the backups cannot tell which of these changes between cuts {first} and {last} came before that \
-                 moment; nothing was changed{list}\nhint: restore the definitions of cut {first} with --definitions \
-                 earlier, or those of cut {last} with --definitions later"
+                "the backups cannot tell which of these changes between backups {first} and {last} came before that \
+                 moment; nothing was changed{list}\nhint: restore the definitions of backup {first} with --definitions \
+                 earlier, or those of backup {last} with --definitions later"
             ),
             Some(Side::Earlier) => first,
             Some(Side::Later) => {
@@ -189,7 +190,7 @@ impl Plan {
             }
         };
         observer(Event::Notice(format!(
-            "using the definitions of cut {chosen}; these changed between cuts {first} and {last}:{list}"
+            "using the definitions of backup {chosen}; these changed between backups {first} and {last}:{list}"
         )));
         for one in found {
             let kind = match one.unknown {

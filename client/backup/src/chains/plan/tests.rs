@@ -278,6 +278,6 @@ async fn what_the_changes_show_but_neither_cut_has_is_not_restored() {
             assert_eq!(kinds.into_inner().unwrap().join(" "), expected, "{only:?} at {time_ms}");
         }
         let unsettled = backup.settled(time_ms, None, purpose, only).await;
-        assert_eq!(unsettled.contains("neither cut has"), !expected.is_empty(), "{unsettled}");
+        assert_eq!(unsettled.contains("neither backup has"), !expected.is_empty(), "{unsettled}");
     }
 }

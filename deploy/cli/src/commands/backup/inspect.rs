@@ -18,7 +18,7 @@ const RECENT_CUTS: u64 = 20;
 
 pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     let storage = open(&source.from, &source.bucket, false)?;
-    let mut table = new_table(&["cut", "time", "kind", "collections", "records", "size"], 3..6);
+    let mut table = new_table(&["backup", "time", "kind", "collections", "records", "size"], 3..6);
     let mut problems = Vec::new();
     // `periods` has the spans in which every moment can be restored. `previous` is the number and the time of the cut
     // before this one.
@@ -37,7 +37,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
         if chain.cuts.is_empty() {
             say(&format!("the full backup of chain {} is unfinished", chain.name));
         } else if recent > first + 1 {
-            say(&format!("cuts {} to {} are not shown; use --all", first + 1, recent - 1));
+            say(&format!("backups {} to {} are not shown; use --all", first + 1, recent - 1));
         }
         // Only the first hidden cut is read. If it is continuous, the later ones are assumed to be, because a job of an
         // older release can only have run earlier.
@@ -95,7 +95,7 @@ pub async fn list(source: &BackupSource, all: bool) -> Result<()> {
     }
     ensure!(
         problems.is_empty(),
-        "the backup is damaged; run `borough backup verify`\n{}",
+        "the location has damaged backups; run `borough backup verify`\n{}",
         problems.join("\n")
     );
     Ok(())
@@ -118,7 +118,7 @@ pub async fn verify(source: &BackupSource, deep: bool) -> Result<()> {
     let text = format!(
         "{}checked {} and {} ({}): {}",
         report.problems.iter().map(|damage| format!("{damage}\n")).collect::<String>(),
-        counted(report.cuts, "cut"),
+        counted(report.cuts, "backup"),
         counted(report.files as u64, "data file"),
         HumanBytes(report.bytes),
         counted(report.problems.len() as u64, "problem"),
@@ -127,7 +127,7 @@ pub async fn verify(source: &BackupSource, deep: bool) -> Result<()> {
     let printed = output.result("verified", &report, &text);
     ensure!(
         report.problems.is_empty(),
-        "the backup is damaged\nhint: replace these files from a copy, or start a new chain with `borough backup run --full`"
+        "the location has damaged backups\nhint: replace these files from a copy, or start a new chain with `borough backup run --full`"
     );
     ensure!(
         report.sealed.is_empty(),

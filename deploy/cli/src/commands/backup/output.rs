@@ -101,5 +101,5 @@ pub fn kind(cut: &CutSummary) -> &'static str {
 fn describe(cut: &CutSummary) -> String {
     let (time, records) = (format_time(cut.time_ms), counted(cut.records, "record"));
     let pin = cut.pin.as_ref().map(|pin| format!(", encrypted, pin {pin}")).unwrap_or_default();
-    format!("cut {} at {time}: {} backup, {records}, {}{pin}", cut.cut, kind(cut), HumanBytes(cut.bytes))
+    format!("backup {} at {time}: {} backup, {records}, {}{pin}", cut.cut, kind(cut), HumanBytes(cut.bytes))
 }

@@ -52,7 +52,7 @@ async fn promote(
                 return Err(error);
             }
             bail!(
-                "{error:#}\nhint: if the backup is lost, `borough standby promote --installed` needs no files"
+                "{error:#}\nhint: if the backup storage is lost, `borough standby promote --installed` needs no files"
             )
         }
         Err(error) => {
@@ -65,7 +65,7 @@ async fn promote(
         Box::pin(Standby::new(&connection.client, &observer).promote(storage.as_ref(), force)).await?;
     let (cut, time) = (promoted.restored.cut, format_time(promoted.restored.time_ms));
     let mut text =
-        format!("{}promoted at cut {cut} of {time}", if promoted.repeated { "already " } else { "" });
+        format!("{}promoted at backup {cut} of {time}", if promoted.repeated { "already " } else { "" });
     if !promoted.caveats.is_empty() {
         text += &format!(", by force:\n  {}", promoted.caveats.join("\n  "));
     }
@@ -84,7 +84,7 @@ async fn run(source: &BackupSource, metrics_listen: Option<SocketAddr>, cluster:
             values.installed_time_ms.store(time_ms, Relaxed);
             let (time, lag) = (format_time(time_ms), seconds_since(time_ms));
             let age = lag.map_or_else(|| "dated in the future".to_owned(), |lag| format!("{lag:.1} s old"));
-            let text = format!("installed cut {cut} of {time}, {age}");
+            let text = format!("installed backup {cut} of {time}, {age}");
             drop(output.result("installed", &json!({"cut": cut, "time": time, "lagSeconds": lag}), &text));
         }
         event => output.show(event),
@@ -141,12 +141,12 @@ async fn status(source: &BackupSource, cluster: &NodeAccess) -> Result<()> {
     };
     let lag = match status.lag_seconds {
         Some(lag) => format!("lag {lag:.1} s"),
-        None if status.state == StandbyState::Loading => "no whole cut yet".to_owned(),
+        None if status.state == StandbyState::Loading => "no complete backup yet".to_owned(),
         None => "lag unknown".to_owned(),
     };
     let newest = status.newest_cut.map_or_else(|| "unknown".to_owned(), |cut| cut.to_string());
     let (cut, time) = (status.cut, format_time(status.time_ms));
-    print(&format!("{state} cut {cut} of {time}; {lag}; the backup's newest cut is {newest}\n"))
+    print(&format!("{state} backup {cut} of {time}; {lag}; the location's newest backup is {newest}\n"))
 }
 
 #[derive(Default)]

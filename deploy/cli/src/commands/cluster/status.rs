@@ -162,10 +162,10 @@ pub(in crate::commands) fn erased_through(status: &ClusterDetails) -> String {
 fn last_backup(status: &ClusterDetails) -> String {
     let Some(backup) = &status.backup else { return String::new() };
     if borough_backup::seconds_since(backup.time_ms).is_none() {
-        return format!("backup: dated in the future (cut {})\n", backup.cut);
+        return format!("backup: dated in the future (number {})\n", backup.cut);
     }
     let age = indicatif::HumanDuration(borough_backup::age(backup.time_ms));
-    format!("backup: {age} ago (cut {})\n", backup.cut)
+    format!("backup: {age} ago (number {})\n", backup.cut)
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ pub async fn keys(source: &Cluster, target: &Cluster) -> Result<()> {
     to.fails(&format!("{restore} --key-file {new}"), "not the given").await?;
     to.fails(&pinned, "does not match --pin").await?;
     target.http().get(&format!("/admin/v1/collections/{MARKER}")).expect(404).await?;
-    to.says(&format!("{pinned} --cut 1"), "restored cut 1").await?;
+    to.says(&format!("{pinned} --cut 1"), "restored backup 1").await?;
     to.says(&format!("get {MARKER} {MARKER}"), MARKER).await?;
 
     from.ok("collection delete bulky --yes").await?;

@@ -63,7 +63,7 @@ async fn a_full_disk_recovers_by_deleting_expired_chains() -> Result<()> {
     let said = String::from_utf8([output.stdout, output.stderr].concat())?;
     // Some machines allow no user namespaces.
     let has_run = said.contains("full backup");
-    ensure!(!has_run || (output.status.success() && said.contains("checked 1 cut ")), "{said}");
+    ensure!(!has_run || (output.status.success() && said.contains("checked 1 backup ")), "{said}");
     Ok(())
 }
 
@@ -149,10 +149,10 @@ pub async fn unmounted(cluster: &Cluster) -> Result<()> {
     ensure!(!shell.ok("backup run --to @ --one-off").await?.contains("its mount"));
     fs::remove_dir_all(&shell.backup)?;
     fs::create_dir(&shell.backup)?;
-    shell.fails("backup run --to @", "where cut 2 was stored").await?;
+    shell.fails("backup run --to @", "where backup 2 was stored").await?;
     // What a full backup leaves if the disk is unmounted meanwhile.
     fs::create_dir(shell.backup.join("000003-20260301T000000Z-00000000"))?;
-    shell.fails("backup run --to @", "where cut 2 was stored").await?;
+    shell.fails("backup run --to @", "where backup 2 was stored").await?;
     until(HEAL_LIMIT, "a warning", || shell.says("doctor", "backups have vanished")).await?;
     fs::remove_dir_all(&shell.backup)?;
     let line = "backup run --to @ --full --one-off --json";
@@ -209,7 +209,7 @@ pub async fn interrupted(cluster: &Cluster) -> Result<()> {
         let finish = "--cut 1 --collection large --as resumed`";
         shell.fails(&format!("restore --from @ {other} --as resumed"), finish).await?;
     }
-    shell.says("backup run --to @", "cut 2").await?;
+    shell.says("backup run --to @", "backup 2 at ").await?;
     let elsewhere = Shell::new(cluster, "damage");
     elsewhere.says("backup run --to @ --full --keep 1ms", "lacks collection resumed").await?;
     check_eq!(elsewhere.cuts().await?.len(), 2);

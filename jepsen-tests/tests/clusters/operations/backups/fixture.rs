@@ -38,7 +38,7 @@ pub async fn restore(cluster: &Cluster) -> Result<()> {
         let shell = Shell::new(cluster, format!("fixture-{name}"));
         stdout(Command::new("cp").arg("-R").arg(folder(&name)).arg(&shell.backup))?;
         let expected: Value = serde_json::from_slice(&fs::read(shell.backup.join("expected.json"))?)?;
-        with_key(shell).keeps_others("restore --from @ --replace", "restored cut 2").await?;
+        with_key(shell).keeps_others("restore --from @ --replace", "restored backup 2").await?;
         check_eq!(state(http).await?, expected);
         if name != "1" {
             check_eq!(numbers(&Queue::at(http, "outbox").take(2).await?), [2, 3]);

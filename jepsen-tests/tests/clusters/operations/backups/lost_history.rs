@@ -108,7 +108,7 @@ async fn etags_and_tokens_belong_to_one_cluster() -> Result<()> {
     let standby = Shell::new(&promoted, &from.backup);
     let line = standby.words("standby run --from @");
     let worker = Process::start("standby", promoted.dir(), &line, &standby.env)?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     standby.ok("standby promote --from @").await?;
 
     // The lost cluster's log is the longest, so the others cannot satisfy its sessions by chance.

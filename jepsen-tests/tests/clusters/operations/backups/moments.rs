@@ -97,7 +97,7 @@ async fn every_moment_of_a_history_is_restored() -> Result<()> {
         from.ok(step).await?;
     }
     let (&last, expected) = states.last_key_value().context("no state")?;
-    to.fails(&format!("restore --from @ --at {last}"), "does not have the changes since cut 2").await?;
+    to.fails(&format!("restore --from @ --at {last}"), "does not have the changes since backup 2").await?;
     from.fails(&format!("restore --from @ --at {too_early}"), "before the first backup").await?;
     from.fails("restore --from @ --at 2999-01-01", "in the future").await?;
     from.says(&format!("restore --from @ --at {last} --collection cards"), "restored the state of").await?;
@@ -166,7 +166,7 @@ async fn no_restore_discards_the_history_of_any_location() -> Result<()> {
     far.says("backup run --to @", "incremental").await?;
     far.ok("restore --from @ --collection copy --as again").await?;
     far.says("get again 1", "noon").await?;
-    near.keeps_others("restore --from @ --replace", "skipping cut 2").await?;
+    near.keeps_others("restore --from @ --replace", "skipping backup 2").await?;
     near.says("get users 1", "night").await.map(drop)
 }
 

@@ -70,10 +70,10 @@ pub async fn every_cut(source: &Cluster, target: &Cluster) -> Result<()> {
     from.says("backup verify --from @ --deep", "0 problems").await?;
     check_eq!(old.get("/admin/v1/cluster").expect(200).await?.json()?["backup"]["cut"], 2);
     ensure!(!from.ok("cluster status").await?.contains("backup"), "piped output has changed");
-    crate::commands::cli_usage::terminal::shows(old.base(), "cluster status", " ago (cut 2)").await?;
+    crate::commands::cli_usage::terminal::shows(old.base(), "cluster status", " ago (number 2)").await?;
     to.fails("backup run --to @", "its own directory").await?;
 
-    to.says("restore --from @", "restored cut 2").await?;
+    to.says("restore --from @", "restored backup 2").await?;
     check_eq!(state(new).await?, state(old).await?);
     new.put("/v1/members/8", &json!({})).key("once").expect(201).await?;
     let restored = new.get("/v1/members/1").expect(200).await?.etag()?;

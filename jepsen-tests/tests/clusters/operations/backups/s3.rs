@@ -94,7 +94,7 @@ async fn a_bucket_that_works_fills_and_disappears() -> Result<()> {
     shell.ok("restore --from @ --replace").await?;
     check_eq!(state(http).await?, expected);
     shell.says(&format!("{run} --full --keep 1ms"), "deleted chain").await?;
-    shell.says("backup verify --from @ --deep", "checked 1 cut ").await?;
+    shell.says("backup verify --from @ --deep", "checked 1 backup ").await?;
 
     let line = shell.words(&format!("{run} --every 2s"));
     let mut worker = Process::start("backup", cluster.dir(), &line, &shell.env)?;

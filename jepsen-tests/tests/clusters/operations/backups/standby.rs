@@ -52,7 +52,7 @@ impl Sites {
 
     /// Takes a cut, and waits until `worker` has installed it.
     async fn follow(&self, worker: &Process, flags: &str) -> Result<()> {
-        printed(worker, &format!("installed cut {} ", self.cut(flags).await?), 1).await
+        printed(worker, &format!("installed backup {} ", self.cut(flags).await?), 1).await
     }
 
     async fn status(&self) -> Result<Value> {
@@ -96,7 +96,7 @@ async fn gets_restored_collections_and_reloads_nothing() -> Result<()> {
     populate(&sites.primary.http(), from).await?;
     sites.cut("").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     // A restore from another location leaves its result to this chain's next backup, or to the bridge after it.
     let other = Shell { backup: sites.primary.dir().join("other"), ..from.clone() };
     other.ok("backup run --to @").await?;
@@ -111,7 +111,7 @@ async fn gets_restored_collections_and_reloads_nothing() -> Result<()> {
     from.ok("restore --from @ --collection members --replace").await?;
     from.ok("delete members 3").await?;
     let last = sites.cut("").await?;
-    let printed = to.says("standby promote --from @", &format!("promoted at cut {last}")).await?;
+    let printed = to.says("standby promote --from @", &format!("promoted at backup {last}")).await?;
     ensure!(!(printed + &worker.stderr()).contains("in full"), "{}", worker.stderr());
     for name in ["members", "copy", "bridged"] {
         check_eq!(to.export(name).await?, from.export(name).await?);
@@ -137,7 +137,7 @@ async fn follows_definitions_and_unique_values_across_chains() -> Result<()> {
     from.fails("standby run --from @", "not empty").await?;
     to.fails("standby promote --from @", "not a standby").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 2 ", 1).await?;
+    printed(&worker, "installed backup 2 ", 1).await?;
     let refusal = new.get("/v1/members/1").expect(503).await?;
     ensure!(refusal.to_string().contains("standby"), "{refusal}");
     for line in ["collection delete members --yes", "cluster split 0 --force", "restore --from @"] {
@@ -166,13 +166,13 @@ async fn follows_definitions_and_unique_values_across_chains() -> Result<()> {
     let last = sites.cut("--full --keep 1ms").await?;
     check_eq!(from.cuts().await?.len(), 5, "--keep spares what the standby needs");
     let mut worker = sites.worker("standby")?;
-    printed(&worker, &format!("installed cut {last} "), 1).await?;
+    printed(&worker, &format!("installed backup {last} "), 1).await?;
     ensure!(!worker.stderr().contains("in full"), "{}", worker.stderr());
 
     to.says("standby promote --from @", "tokens are not copied").await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     for line in ["standby promote --from @", "standby promote --installed"] {
-        to.says(line, &format!("already promoted at cut {last} ")).await?;
+        to.says(line, &format!("already promoted at backup {last} ")).await?;
     }
     from.fails("standby promote --installed --force", "not a standby").await?;
     check_eq!(state(new).await?, state(old).await?);
@@ -204,7 +204,7 @@ async fn a_kill_inside_a_cut_leaves_every_transfer_whole() -> Result<()> {
     }
     sites.cut("").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     // Large documents divide the cut into several batches.
     let (text, mut transfers) = ("x".repeat(600_000), 0);
     let mut transfer = async || {
@@ -242,7 +242,7 @@ async fn a_kill_inside_a_cut_leaves_every_transfer_whole() -> Result<()> {
 
     check_eq!(sites.status().await?["state"], "installing");
     sites.to.fails("standby promote --installed", "only partly installed").await?;
-    sites.to.says("standby promote --from @", "promoted at cut 2").await?;
+    sites.to.says("standby promote --from @", "promoted at backup 2").await?;
     let paths: Vec<_> = (0..ACCOUNTS).map(|id| format!("/v1/users/{id}")).collect();
     let accounts = try_join_all(paths.iter().map(|path| new.document(path))).await?;
     let balances: Vec<_> =
@@ -259,7 +259,7 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     sites.from.ok("put users gone {}").await?;
     sites.cut("").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     sites.from.ok("delete users gone").await?;
     sites.from.ok("put users new {}").await?;
     interrupt(&mut sites.primary, &sites.from, "backup run --to @ --full", "changes-read").await?;
@@ -277,8 +277,8 @@ async fn an_interrupted_change_of_chains_and_an_interrupted_promotion_resume() -
     until(HEAL_LIMIT, "doctor to report it", || sites.to.fails("doctor", "standby promote")).await?;
     // The primary is still running.
     sites.cut("").await?;
-    let printed = sites.to.says("standby promote --from @", "promoted at cut 2").await?;
-    ensure!(printed.contains("warning: the primary has gone on to cut 3"), "{printed}");
+    let printed = sites.to.says("standby promote --from @", "promoted at backup 2").await?;
+    ensure!(printed.contains("warning: the primary has gone on to backup 3"), "{printed}");
     until(HEAL_LIMIT, "doctor to pass", || sites.to.ok("doctor")).await?;
     ensure!(worker.wait_end(HEAL_LIMIT).await?.success());
     check_eq!(sites.to.export("users").await?, sites.from.export("users").await?);
@@ -298,7 +298,7 @@ async fn late_cuts_gaps_and_damage() -> Result<()> {
     from.ok("put users gone {}").await?;
     sites.cut("--one-off").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     let log = worker.stderr();
     let url = log.lines().find_map(|line| line.strip_prefix("metrics: ")?.strip_suffix("/metrics"));
     let metrics = Http::new(url.context("no URL")?)?;
@@ -335,7 +335,7 @@ async fn late_cuts_gaps_and_damage() -> Result<()> {
     to.fails("standby promote --from @", "--installed").await?;
     let status = sites.status().await?;
     check_eq!(json!([status["state"], status["cut"], status["newestCut"]]), json!(["installed", 2, 3]));
-    to.says("standby promote --installed", "promoted at cut 2").await?;
+    to.says("standby promote --installed", "promoted at backup 2").await?;
     for path in ["/v1/users/gone", "/v1/timers/late"] {
         new.get(path).expect(404).await?;
     }
@@ -355,7 +355,7 @@ async fn a_standby_that_is_behind_gets_every_cut_before_the_damage() -> Result<(
     let Sites { from, to, .. } = &sites;
     sites.cut("").await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     worker.kill()?;
     for cut in 2..=7 {
         from.ok(&format!("put users {cut} {{}}")).await?;
@@ -372,13 +372,13 @@ async fn a_standby_that_is_behind_gets_every_cut_before_the_damage() -> Result<(
     check_eq!(sites.status().await?["cut"], 5);
 
     fs::remove_dir_all(&from.backup)?;
-    to.says("standby status --from @", "installed cut 5 ").await?;
+    to.says("standby status --from @", "installed backup 5 ").await?;
     to.fails("standby promote --from @", "--installed").await?;
     Box::pin(role_and_lag_show_without_a_worker(&sites)).await?;
-    let printed = to.says("standby promote --installed", "promoted at cut 5").await?;
+    let printed = to.says("standby promote --installed", "promoted at backup 5").await?;
     ensure!(printed.contains("warning: this cannot be undone"), "{printed}");
     check_eq!(to.ok("count users").await?.trim(), "4");
-    to.says("standby promote --from @", "already promoted at cut 5").await?;
+    to.says("standby promote --from @", "already promoted at backup 5").await?;
     check_eq!(sites.standby.nodes[0].metric("borough_cluster_standby").await?, Some(0.0));
 
     // Now it can be backed up, and those backups are not the ones that it followed.
@@ -388,9 +388,9 @@ async fn a_standby_that_is_behind_gets_every_cut_before_the_damage() -> Result<(
 
 async fn role_and_lag_show_without_a_worker(Sites { standby, to, .. }: &Sites) -> Result<()> {
     let report =
-        until(HEAL_LIMIT, "a warning", || to.says("doctor", "the standby's last whole cut is")).await?;
+        until(HEAL_LIMIT, "a warning", || to.says("doctor", "the standby's last complete backup is")).await?;
     ensure!(report.contains("backups: standby of cluster "), "{report}");
-    to.says("cluster status", "installed cut 5; lag ").await?;
+    to.says("cluster status", "installed backup 5; lag ").await?;
     for path in ["/admin/v1/cluster", "/admin/v1/cluster?source=router"] {
         let status = standby.http().get(path).expect(200).await?.json()?["standby"].take();
         ensure!(status["cut"] == 5 && status["lagSeconds"].as_f64() > Some(1.0), "{status}");
@@ -409,7 +409,7 @@ async fn a_collection_that_the_primary_is_restoring_is_reported_as_missing() -> 
     sites.from.ok("put users 1 {}").await?;
     sites.cut("").await?;
     let worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     interrupt(&mut sites.primary, &sites.from, "restore --from @ --replace", "page-installed").await?;
     for _ in 0..2 {
         sites.follow(&worker, "").await?;

@@ -25,7 +25,7 @@ pub async fn run(cluster: &Cluster) -> Result<()> {
     shell.says("collection list", r#""restoring":true"#).await?;
     shell.ok("backup run --to @ --full --keep 1s").await?;
     shell.fails("restore --from @ --collection shop --as other", "lacks collection shop").await?;
-    shell.says(RESTORE, "resuming the restore of cut 1").await?;
+    shell.says(RESTORE, "resuming the restore of backup 1").await?;
     shell.says("get shop 1", "first").await?;
 
     for by_remedy in [false, true] {
@@ -75,7 +75,7 @@ async fn written_before_its_backup(cluster: &Cluster, shell: &Shell) -> Result<(
 
     let printed = shell.ok(RESTORE).await?;
     shell.fails("get shop paid", "").await?;
-    let (_, rest) = printed.split_once("saved the latest changes as cut ").context("nothing was saved")?;
+    let (_, rest) = printed.split_once("saved the latest changes as backup ").context("nothing was saved")?;
     shell.ok(&format!("{RESTORE} --cut {}", rest.lines().next().unwrap_or_default())).await?;
     shell.ok("get shop paid").await.map(drop)
 }

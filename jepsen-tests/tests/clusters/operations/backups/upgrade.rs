@@ -83,7 +83,7 @@ async fn unrecorded_definitions(shell: &Shell) -> Result<()> {
     }
     let line = format!("restore --from @ --at {} --collection people --as unheard", moment().await?);
     shell.ok("subscription delete brief").await?;
-    shell.fails(&line, "neither cut has a subscription of people").await?;
+    shell.fails(&line, "neither backup has a subscription of people").await?;
     shell.fails(&format!("{line} --definitions earlier"), "not everything is as it was").await?;
     shell.ok("get unheard 1").await.map(drop)
 }

@@ -83,7 +83,7 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     check_eq!([hours_left(&target, right).await?, hours_left(&target, ahead).await?], [2, 2]);
 
     date_in_the_future(&location.join(&chain))?;
-    to.fails("restore --from @ --replace --at now", "cut 1 is dated").await?;
+    to.fails("restore --from @ --replace --at now", "backup 1 is dated").await?;
     to.says("restore --from @ --replace --cut 1", WARNING).await?;
     let line = ["standby", "run", "--from", &location.display().to_string()].map(str::to_owned);
     let env = [("BOROUGH_ROUTER".to_owned(), standby.http().base().to_owned())];
@@ -106,7 +106,7 @@ async fn one_shard_in_the_future_spoils_no_backup() -> Result<()> {
     let wrong = shim.env().into_iter().fold(from.clone(), |shell, (name, value)| shell.with(&name, value));
     wrong.says("backup run --to @ --keep 30d", "incremental").await?;
     wrong.ok("backup run --to @ --keep 30d --full").await?;
-    to.says("restore --from @ --replace", "restored cut 3").await?;
+    to.says("restore --from @ --replace", "restored backup 3").await?;
     ensure!(location.join(&chain).exists());
 
     // What release 0.4 recorded for such a cut.

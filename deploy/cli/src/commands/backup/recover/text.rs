@@ -27,7 +27,7 @@ pub fn describe(cut: &CutSummary, report: &Report, location: &str) -> String {
     let missing = report.missing_ranges.iter().map(|range| format!("{} to {}", range.first, range.last));
     let damage = report.damage.iter().map(|damage| format!("{}: {}", damage.directory, damage.detail));
     let standby = report.standby.iter().flat_map(|standby| {
-        let lost = format!("its primary's writes after cut {} of {} are lost", standby.cut, standby.time);
+        let lost = format!("its primary's writes after backup {} of {} are lost", standby.cut, standby.time);
         std::iter::once(lost).chain(standby.caveats.iter().cloned())
     });
     let sections = [

@@ -21,7 +21,7 @@ async fn interrupted(first_cut: &str) -> Result<Sites> {
     Queue::new(old, "tasks", json!({})).await?.add("a", 1).await?;
     sites.cut(first_cut).await?;
     let mut worker = sites.worker("standby")?;
-    printed(&worker, "installed cut 1 ", 1).await?;
+    printed(&worker, "installed backup 1 ", 1).await?;
     worker.kill()?;
     set_email(old, 7, "new@example.com", 200).await?;
     sites.cut("").await?;
@@ -105,11 +105,11 @@ async fn an_unfinished_full_load_falls_back_to_the_cut_before() -> Result<()> {
     ensure!(status["state"] == "loading" && status["lagSeconds"].is_number(), "{status}");
     let newest = sites.primary.http().get("/v1/members/7").expect(200).await?.etag()?;
     let report = Box::pin(recover(&mut sites)).await?;
-    ensure!(report.contains("after cut 1 "), "{report}");
+    ensure!(report.contains("after backup 1 "), "{report}");
 
     let (to, new) = (&sites.to, &sites.standby.http());
     to.fails("standby promote --installed", "what it held before").await?;
-    let report = to.says("standby promote --installed --force", "promoted at cut 1 ").await?;
+    let report = to.says("standby promote --installed --force", "promoted at backup 1 ").await?;
     ensure!(report.contains("the full load of cut 2 was unfinished"), "{report}");
     check_eq!(to.export("members").await?, sites.from.export("members").await?);
     check_eq!(to.ok("count members").await?.trim(), "8");
