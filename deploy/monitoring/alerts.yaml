@@ -213,7 +213,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The standby's lag is above standby-lag-max, or it holds no whole cut
+          summary: The standby's lag is above standby-lag-max, or it holds no complete backup
           runbook_url: '{{ or $externalLabels.borough_docs "docs" }}/operate/incidents.md#a-standby-that-is-behind'
       - alert: BackupFailing
         expr: max(borough_cluster_conditions{kind="backup_failing"}) > 0

@@ -26,7 +26,7 @@ function backups(cluster) {
     backup
       ? div("pad", facts({
         "Newest backup": [time(backup.timeMs), muted(` · ${duration(Date.now() - backup.timeMs)} ago`)],
-        Cut: backup.cut,
+        Number: backup.cut,
         Chain: code(backup.chain),
       }))
       : empty("No backup has finished. Take one with ", code("borough backup run --to LOCATION"), "."));

@@ -20,8 +20,8 @@ export function standbyCard(cluster) {
   const behind = cluster.conditions?.some(({ kind }) => kind === "standby_behind");
   return card("Standby", behind ? badge("warning", "behind") : muted("Serves no documents until it is promoted"),
     div("pad", facts({
-      Lag: lagSeconds !== undefined ? duration(lagSeconds * 1000) : state === "loading" ? "No whole cut yet" : "Unknown",
-      Cut: `${cut}, ${state}`,
+      Lag: lagSeconds !== undefined ? duration(lagSeconds * 1000) : state === "loading" ? "No complete backup yet" : "Unknown",
+      Backup: `${cut}, ${state}`,
       Primary: code(primary),
     })));
 }
