@@ -270,7 +270,7 @@ impl Cut {
     /// Takes over the time, the positions and the definitions.
     pub(crate) fn define(&mut self, taken: wire::Cut, with_subscriptions: bool) -> Result<()> {
         let (positions, map) =
-            taken.positions.zip(taken.definitions).context("the cluster sent an incomplete cut")?;
+            taken.positions.zip(taken.definitions).context("the cluster sent an incomplete backup")?;
         (self.time_ms, self.positions) = (taken.time_ms, positions.try_into()?);
         self.times_ahead = taken.times_ahead.map(Positions::try_from).transpose()?;
         self.restoring = taken.left_out;

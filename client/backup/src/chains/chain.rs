@@ -159,7 +159,7 @@ impl Chain {
         let cut: Cut = decode_json(&file, &bytes)?;
         ensure!(
             cut.chain == self.name && cut.number == number,
-            Damage::new(&file, format!("damaged: holds cut {} of chain {}", cut.number, cut.chain))
+            Damage::new(&file, format!("damaged: holds backup {} of chain {}", cut.number, cut.chain))
         );
         Ok((cut, sha256(&bytes)))
     }

@@ -50,7 +50,7 @@ impl<'a> Writer<'a> {
     pub async fn finish(&mut self, taken: wire::Cut, report: Vec<u8>) -> Result<CutSummary> {
         self.write_file().await?;
         self.storage.write_private("recovery.json", report).await?;
-        let map = taken.definitions.as_ref().context("the cut has no definitions")?;
+        let map = taken.definitions.as_ref().context("the backup has no definitions")?;
         let (number, subscriptions) = (self.chain.cuts.start, !map.subscriptions.is_empty());
         let mut cut = Cut { chain: self.chain.name.clone(), number, ..Cut::default() };
         cut.define(taken, subscriptions)?;

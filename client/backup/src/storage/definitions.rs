@@ -23,7 +23,7 @@ impl Storage {
             let mut found: Cut = decode_json(&file, &bytes)?;
             ensure!(
                 sha256(&bytes) == base.sha256,
-                Damage::new(&file, "damaged: not the cut that later cuts build on")
+                Damage::new(&file, "damaged: not the backup that later ones build on")
             );
             if found.is_sealed() {
                 found = self.decrypt(found).await?;

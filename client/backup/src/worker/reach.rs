@@ -93,7 +93,7 @@ impl Worker<'_> {
 
     /// Whether any of these collections has changed since the chain's last cut.
     async fn has_writes(&self, chain: &Chain, collections: &[u32]) -> Result<bool> {
-        let (last, _) = chain.cut(self.storage, chain.last().context("the chain has no cut")?).await?;
+        let (last, _) = chain.cut(self.storage, chain.last().context("the chain has no backup")?).await?;
         let now = Box::pin(self.client.positions()).await?;
         let mut held = self.client.changes(&chain.name, 0..=u64::MAX, &last.positions, &now);
         while let Some(batch) = Box::pin(held.next_batch()).await? {
