@@ -343,6 +343,11 @@ pub(crate) fn sha256(bytes: &[u8]) -> String {
     data_encoding::HEXLOWER.encode(ring::digest::digest(&ring::digest::SHA256, bytes).as_ref())
 }
 
+/// The first 16 digits of the checksum, for use in names.
+pub(crate) fn short_sha256(text: &str) -> String {
+    format!("{:.16}", sha256(text.as_bytes()))
+}
+
 fn envelope(format: u32, content: &str) -> Vec<u8> {
     // From format 3 on the checksum covers the number, because one flipped bit can turn it into another valid one.
     let covered = if format >= 3 { format!("{format}{content}") } else { content.to_owned() };

@@ -16,7 +16,7 @@ use ring::hmac;
 use serde::Serialize;
 
 use self::cipher::{Identity, Recipient};
-use crate::format::{Damage, sha256};
+use crate::format::{Damage, short_sha256};
 use crate::hinted::hinted;
 
 #[cfg_attr(not(feature = "encryption"), path = "keys/no_cipher.rs")]
@@ -138,7 +138,7 @@ impl Keys {
 
 /// Backups name keys by this, because the public key itself would let a reader of the storage forge a backup.
 fn fingerprint(key: &Recipient) -> String {
-    format!("{:.16}", sha256(key.to_string().as_bytes()))
+    short_sha256(&key.to_string())
 }
 
 /// What [`generate_key`] has written.

@@ -19,7 +19,7 @@ use object_store::local::LocalFileSystem;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
 use crate::Chain;
-use crate::format::{Damage, FILE_BYTES_MAX, sha256};
+use crate::format::{Damage, FILE_BYTES_MAX, short_sha256};
 use crate::keys::Keys;
 use failure::explain;
 pub(crate) use failure::is_full;
@@ -151,7 +151,7 @@ impl Storage {
     /// another directory. A host name would not tell, because each start of a container can change it.
     pub(crate) fn fingerprint(&self) -> String {
         let machine = self.directory.as_ref().and_then(|_| fs::read_to_string("/etc/machine-id").ok());
-        format!("{:.16}", sha256(format!("{}{}", machine.unwrap_or_default(), self.identity()).as_bytes()))
+        short_sha256(&format!("{}{}", machine.unwrap_or_default(), self.identity()))
     }
 
     /// The store would treat a vanished directory as empty.

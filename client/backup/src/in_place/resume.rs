@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::{Options, Preview};
 use crate::chains::plan::Plan;
-use crate::format::sha256;
+use crate::format::short_sha256;
 use crate::restore::running;
 use crate::{Event, Observer, Point, Storage, cluster_time_ms, without_hint};
 
@@ -26,7 +26,7 @@ const INCOMPLETE_MS: u64 = 3_600_000;
 /// Identifies a restore of the chosen documents over an `interval`.
 fn digest(storage: &Storage, options: &Options<'_>, interval: &Value) -> String {
     let inputs = json!([storage.identity(), options.id, options.collections, options.fields, interval]);
-    format!("{:.16}", sha256(inputs.to_string().as_bytes()))
+    short_sha256(&inputs.to_string())
 }
 
 /// Identifies the command as it was typed.

@@ -10,7 +10,7 @@ use borough_proto::wire;
 
 use super::{Job, RestoreOptions, install, outcome, point};
 use crate::chains::plan::{Plan, Side};
-use crate::format::{Collection, Cut, sha256};
+use crate::format::{Collection, Cut, short_sha256};
 use crate::{Chain, Observer, Point, Storage};
 
 /// The catalog takes no longer name.
@@ -64,7 +64,7 @@ impl RestoreOptions {
 /// Identifies what a restore installs.
 pub(super) fn fingerprint(cut: &Cut, options: &RestoreOptions) -> String {
     let inputs = serde_json::json!([install::LAYOUT, cut.chain, cut.number, cut.time_ms, options.flags()]);
-    format!("{:.16}", sha256(inputs.to_string().as_bytes()))
+    short_sha256(&inputs.to_string())
 }
 
 /// Identifies the command as it was typed.
@@ -75,7 +75,7 @@ fn request(storage: &Storage, options: &RestoreOptions) -> String {
         Point::Moment(time_ms) => options.typed_time.clone().unwrap_or_else(|| time_ms.to_string()),
     };
     let inputs = serde_json::json!([storage.identity(), point, options.flags()]);
-    format!("{:.16}", sha256(inputs.to_string().as_bytes()))
+    short_sha256(&inputs.to_string())
 }
 
 /// The name of a new restore. Its command means the same in any directory and at any time.

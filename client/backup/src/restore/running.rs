@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use super::{Job, fingerprint};
 use crate::Chain;
 use crate::chains::retention::{self, MARK_LIFETIME};
-use crate::format::sha256;
+use crate::format::short_sha256;
 
 const LEASE_TTL: Duration = Duration::from_secs(30);
 const RENEW_EVERY: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ impl Job<'_> {
         let listed = Chain::list(storage).await?.into_iter().filter(|chain| chain.cuts.contains(&cut.number));
         let chains: BTreeSet<_> = listed.map(|chain| chain.name).chain([cut.chain.clone()]).collect();
         let target = format!("{} {}", self.client.map().await?.cluster_id(), fingerprint(cut, self.options));
-        let mark = |chain: &str| format!("{chain}/restores/{:.16}", sha256(target.as_bytes()));
+        let mark = |chain: &str| format!("{chain}/restores/{}", short_sha256(&target));
         let mut work = Box::pin(work);
         let result = loop {
             for chain in &chains {

@@ -7,7 +7,7 @@ use anyhow::Result;
 use borough_net::exchange::backup::{BackupClient, BackupError};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::format::sha256;
+use crate::format::short_sha256;
 use crate::hinted::hinted;
 use crate::{Event, Observer, Storage};
 
@@ -26,7 +26,7 @@ pub struct Lease<'a> {
 
 impl<'a> Lease<'a> {
     pub fn new(client: &'a BackupClient, storage: &Storage) -> Self {
-        let name = format!("{:.16}", sha256(storage.identity().as_bytes()));
+        let name = short_sha256(&storage.identity());
         let holder = format!("process-{}-{:08x}", std::process::id(), rand::random::<u32>());
         Self { client, name, holder, patience: TTL * 2 }
     }
