@@ -71,6 +71,10 @@ impl RestoreOptions {
         if self.collection.is_some() { Scope::Collection } else { Scope::Everything }
     }
 
+    fn includes(&self, collection: &str) -> bool {
+        self.collection.as_ref().is_none_or(|only| only == collection)
+    }
+
     /// Whether one collection is restored under another name, which must leave the live collections unaffected.
     fn is_copy(&self) -> bool {
         self.collection.is_some() && self.rename.is_some() && self.rename != self.collection
@@ -92,9 +96,8 @@ pub async fn restore(
     };
     let (mut plan, unfinished) = Box::pin(choose(client, storage, options, observer)).await?;
     plan.check_pin(options.pin.as_deref())?;
-    let is_chosen = |name: &str| options.collection.as_ref().is_none_or(|only| only == name);
     let purpose = if options.skip_subscriptions { Purpose::RestoreUnsubscribed } else { Purpose::Restore };
-    plan.settle(options.definitions, purpose, is_chosen, observer)?;
+    plan.settle(options.definitions, purpose, |name| options.includes(name), observer)?;
     let cut = &plan.cut;
     if let Some(between) = &plan.between {
         between.describe(cut.number, observer);

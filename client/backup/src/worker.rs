@@ -151,10 +151,14 @@ impl<'a> Worker<'a> {
         Ok(gap.filter(|gap| !gap.collections.is_empty() || gap.closed_ms.is_some()))
     }
 
-    /// Fails if the chain has a gap that only a new chain can close, as in a cluster below data format 8.
-    async fn check_gap(&self, chain: &Chain) -> Result<()> {
+    /// False if the chain has a gap that only a new chain can close, as in a cluster below data format 8.
+    async fn can_continue(&self, chain: &Chain) -> Result<bool> {
         let can_close = self.client.map().await?.has(Feature::RestoredPages);
-        ensure!(can_close || self.gap(&chain.name).await?.is_none(), BackupError::ChainLost);
+        Ok(can_close || self.gap(&chain.name).await?.is_none())
+    }
+
+    async fn check_gap(&self, chain: &Chain) -> Result<()> {
+        ensure!(self.can_continue(chain).await?, BackupError::ChainLost);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, bail, ensure};
 use borough_proto::cluster::key::hash_id;
+use borough_proto::rest::http_api::format_time;
 use borough_proto::wire::CopyRecord;
 use futures::TryStreamExt as _;
 
@@ -136,6 +137,14 @@ impl Plan {
         }
         let wanted = wanted.map_or("finished backup".to_owned(), |number| format!("backup {number}"));
         bail!("{storage} has no {wanted}; see `borough backup list`")
+    }
+
+    /// The flag and the value that name this point at any later time.
+    pub fn flag(&self) -> (&'static str, String) {
+        match self.between {
+            Some(_) => ("--at", format_time(self.cut.time_ms)),
+            None => ("--cut", self.cut.number.to_string()),
+        }
     }
 
     pub fn check_pin(&self, pin: Option<&str>) -> Result<()> {

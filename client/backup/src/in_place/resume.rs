@@ -83,10 +83,7 @@ pub fn describe(
     started_ms: u64,
 ) -> InPlaceRestore {
     let (cut, time_ms, location) = (start.cut.number, start.cut.time_ms, storage.identity());
-    let mut values = vec![match start.between {
-        Some(_) => ("--at", format_time(time_ms)),
-        None => ("--cut", cut.to_string()),
-    }];
+    let mut values = vec![start.flag()];
     values.extend(until_ms.map(|until_ms| ("--until", format_time(until_ms))));
     values.extend(options.id.map(|_| ("--partition", "ID".to_owned())));
     values.extend((!options.collections.is_empty()).then(|| ("--collection", options.collections.join(","))));

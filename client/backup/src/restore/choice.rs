@@ -83,10 +83,7 @@ pub(super) fn name(storage: &Storage, options: &RestoreOptions, plan: &Plan, sta
     let (cut, location) = (&plan.cut, storage.identity());
     let (fingerprint, request) = (fingerprint(cut, options), request(storage, options));
     let head = format!("{}-{started_ms}-{fingerprint}-{request}-{}", cut.number, cut.time_ms);
-    let (flag, point) = match plan.between {
-        Some(_) => ("--at", format_time(cut.time_ms)),
-        None => ("--cut", cut.number.to_string()),
-    };
+    let (flag, point) = plan.flag();
     let mut words = vec!["borough", "restore", "--from", location.as_str()];
     words.extend(options.storage_flags.iter().map(String::as_str));
     words.extend([flag, point.as_str()]);
@@ -130,9 +127,10 @@ async fn has_cut(storage: &Storage, name: &Name<'_>) -> Result<bool> {
 
 /// The collections to restore, under their new names. Fails if there are none.
 pub(super) fn select(cut: &Cut, options: &RestoreOptions) -> Result<Vec<Collection>> {
-    let is_chosen = |name: &String| options.collection.as_ref().is_none_or(|only| only == name);
-    let mut chosen = Vec::from_iter(cut.collections.iter().filter(|found| is_chosen(&found.name)).cloned());
-    let lacking = Vec::from_iter(cut.restoring.iter().filter(|name| is_chosen(name)).map(String::as_str));
+    let mut chosen =
+        Vec::from_iter(cut.collections.iter().filter(|found| options.includes(&found.name)).cloned());
+    let lacking =
+        Vec::from_iter(cut.restoring.iter().filter(|name| options.includes(name)).map(String::as_str));
     ensure!(
         !chosen.is_empty() || lacking.is_empty(),
         "{}; nothing was changed\nhint: choose another time with --cut or --at; see `borough backup list`",

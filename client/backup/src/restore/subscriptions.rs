@@ -10,10 +10,8 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// Those of the restored collections.
 pub fn select(cut: &Cut, options: &RestoreOptions) -> Vec<Subscription> {
-    let is_wanted = |found: &&Subscription| {
-        !options.skip_subscriptions
-            && options.collection.as_ref().is_none_or(|name| *name == found.collection)
-    };
+    let is_wanted =
+        |found: &&Subscription| !options.skip_subscriptions && options.includes(&found.collection);
     let mut selected: Vec<_> = cut.subscriptions.iter().flatten().filter(is_wanted).cloned().collect();
     if let (Some(old), Some(new)) = (&options.collection, &options.rename)
         && old != new

@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
-use borough_proto::cluster::format::Feature;
 use borough_proto::rest::http_api::format_time;
 
 use super::{Worker, is_lost, lease};
@@ -107,9 +106,8 @@ impl Worker<'_> {
     /// Takes a cut that has all restored collections. The caller must hold the lease.
     async fn extend_with_restored(&self) -> Result<()> {
         let chain = Chain::newest(self.storage).await?.context("there is no backup")?;
-        let can_close = self.client.map().await?.has(Feature::RestoredPages);
         ensure!(
-            can_close || self.gap(&chain.name).await?.is_none(),
+            self.can_continue(&chain).await?,
             "until `borough cluster upgrade`, that takes a full backup"
         );
         Box::pin(self.extend(u64::MAX)).await.map(drop)
