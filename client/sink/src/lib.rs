@@ -162,11 +162,10 @@ impl Sink {
                 error.is::<Outage>()
             };
             let (pause, delay) = self.failures.lock().add(&job.id, is_outage, Instant::now());
+            stop.run_until_cancelled(sleep(pause)).await;
             if !is_outage {
-                stop.run_until_cancelled(sleep(pause)).await;
                 return Err(format!("{error:#}; the event is kept"));
             }
-            stop.run_until_cancelled(sleep(pause)).await;
             // Without jitter, an event that crashes the receiver could come just before the others every time.
             let spread = |delay| Backoff { first: delay, max: delay }.pause(0);
             // A delay frees the slot for other ids. But a delayed job would leave the queue, and its id's other items overtake it.
