@@ -225,9 +225,8 @@ impl Rest {
         partition: Option<&str>,
         request: &WriteManyRequest,
     ) -> Result<(WriteManyReply, bool)> {
-        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
         let verb = if request.update.is_some() { "updateMany" } else { "deleteMany" };
-        let target = format!("/v1/{collection}{id}:{verb}");
+        let target = verb_target(collection, partition, verb);
         let (out, outcome) = if request.step.is_some() {
             (Outgoing::write(Method::POST, target).repeatable(), Outcome::Applied)
         } else {
@@ -292,8 +291,7 @@ impl Rest {
         partition: Option<&str>,
         request: QueryRequest,
     ) -> Result<QueryPage> {
-        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
-        let out = read(call, Method::POST, format!("/v1/{collection}{id}:query"))
+        let out = read(call, Method::POST, verb_target(collection, partition, "query"))
             .json(encode(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
@@ -305,8 +303,7 @@ impl Rest {
         partition: Option<&str>,
         request: AggregateRequest,
     ) -> Result<AggregateReply> {
-        let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
-        let out = read(call, Method::POST, format!("/v1/{collection}{id}:aggregate"))
+        let out = read(call, Method::POST, verb_target(collection, partition, "aggregate"))
             .json(encode(&call.operation, &request)?);
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
@@ -328,6 +325,12 @@ impl Rest {
         let out = read(call, Method::GET, format!("/v1/{collection}{id}:size"));
         decoded(call, &self.exchange(call, &out).await?, Outcome::NotApplied)
     }
+}
+
+/// The path of a `verb` on a collection, or on one of its partitions.
+fn verb_target(collection: &str, partition: Option<&str>, verb: &str) -> String {
+    let id = partition.map(|id| format!("/{}", encoded(id))).unwrap_or_default();
+    format!("/v1/{collection}{id}:{verb}")
 }
 
 /// The `GET` of a document.
