@@ -43,6 +43,18 @@ pub fn check_batch(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// Rejects both headers on a write of many documents, which the message calls `label`.
+///
+/// # Errors
+/// 400 naming the header.
+pub fn check_unconditional(headers: &HeaderMap, label: &str) -> Result<(), Refusal> {
+    if let Some(header) = [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| headers.contains_key(name)) {
+        let detail = format!("{label} does not support the {header} header");
+        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
+    }
+    Ok(())
+}
+
 /// The version of a collection, index or reference. The upper half is its `id`, which no later one of its name has. The
 /// console relies on that.
 pub fn version_of(id: u32, shown: &impl Serialize) -> u64 {

@@ -3,16 +3,15 @@
 
 use axum::body::Body;
 use axum::response::Response;
-use borough_proto::rest::error::ProblemType;
 use borough_proto::rest::http_api::{DeleteAllRequest, DeleteInStepsRequest};
 use borough_query::writes::write::delete_all::{self, Scope};
 use borough_query::writes::write::status::Named;
 use borough_query::writes::write::{Change, Write, in_steps, require_precondition};
 use http::StatusCode;
-use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{Sent, cascades, send, traced};
 use crate::api::call::{Call, check_sort};
+use crate::api::preconditions::check_unconditional;
 use crate::auth::Right;
 use crate::http::answer::json_value;
 use crate::http::headers::Conditions;
@@ -32,12 +31,7 @@ pub async fn delete_all(
     id: &str,
 ) -> Result<Response, Refusal> {
     Query::parse(call.head.uri.query(), &[])?;
-    if let Some(header) =
-        [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| call.head.headers.contains_key(name))
-    {
-        let detail = format!(":deleteAll does not support the {header} header");
-        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
-    }
+    check_unconditional(&call.head.headers, ":deleteAll")?;
     let text = call.untyped_body(body, BODY_BYTES_MAX).await?;
     let request: DeleteAllRequest =
         if text.is_empty() { DeleteAllRequest::default() } else { call.parse(&text).await? };

@@ -11,10 +11,10 @@ use borough_proto::rest::error::{Outcome, ProblemType};
 use borough_proto::rest::http_api::WriteManyRequest;
 use borough_query::writes::write::many::WriteMany;
 use http::StatusCode;
-use http::header::{IF_MATCH, IF_NONE_MATCH};
 
 use super::{cascades, own_id, traced};
 use crate::api::call::Call;
+use crate::api::preconditions::check_unconditional;
 use crate::api::query::{Planner, advice, reader};
 use crate::auth::Right;
 use crate::http::answer::json_value;
@@ -36,12 +36,7 @@ pub async fn write_many(
     let info = call.collection(collection).await?;
     Query::parse(call.head.uri.query(), &[])
         .map_err(|refusal| refusal.detail("put the filter and the options in the JSON body"))?;
-    if let Some(header) =
-        [IF_MATCH, IF_NONE_MATCH].into_iter().find(|name| call.head.headers.contains_key(name))
-    {
-        let detail = format!("a write by filter does not support the {header} header");
-        return Err(Refusal::new(ProblemType::BadRequest, detail).field(header.as_str()));
-    }
+    check_unconditional(&call.head.headers, "a write by filter")?;
     let text = call.body(body, BATCH_BYTES_MAX, &["application/json"]).await?;
     let request: Box<WriteManyRequest> = call.parse(&text).await?;
     if deletes != request.update.is_none() {
