@@ -428,6 +428,11 @@ fn nothing(plan: &RebalancePlan, operations: &[OperationStatus], status: &Cluste
     text
 }
 
+/// The nodes that are neither draining nor removed.
+fn staying(status: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    status.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"))
+}
+
 /// A warning for each node that a plan gives nothing because it is neither up nor down.
 fn left_out(status: &ClusterStatus) -> Vec<String> {
     let silent = status.nodes.iter().filter(|node| matches!(node.state.as_str(), "starting" | "suspect"));

@@ -7,7 +7,7 @@ use borough_proto::rest::http_api::ClusterDetails;
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::{Instant, sleep};
 
-use super::{LOOK_EVERY, SILENCE_MAX};
+use super::{LOOK_EVERY, SILENCE_MAX, staying};
 use crate::exit::say;
 
 /// Without a terminal, a line is printed whenever this changes.
@@ -55,9 +55,7 @@ pub(crate) async fn follow(admin: &Admin) -> Result<()> {
 
 /// Fails if the growth has ended although a node lacks its share.
 fn check_shares(status: &ClusterDetails, new_nodes: &[u64]) -> Result<()> {
-    let staying =
-        status.base.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
-    for node in staying {
+    for node in staying(&status.base) {
         if node.state == "down" && new_nodes.contains(&node.id) {
             bail!("node {} went down before it had its share", node.id);
         }

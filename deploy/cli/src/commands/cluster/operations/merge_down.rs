@@ -10,7 +10,7 @@ use indicatif::HumanBytes;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
-use super::{LOOK_EVERY, conclude, follow, is_reshard, unit};
+use super::{LOOK_EVERY, conclude, follow, is_reshard, staying, unit};
 use crate::exit::{print, say};
 use crate::shutdown;
 
@@ -142,11 +142,9 @@ fn check(status: &ClusterDetails, to: usize) -> Result<()> {
         "this cluster is a standby; its shards can change after `borough standby promote`"
     );
     let Some(split_bytes) = status.split_bytes.filter(|&bytes| bytes > 0) else { return Ok(()) };
-    let members =
-        status.base.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
     let rules = SplitRules {
         started_small: status.started_small,
-        nodes: members.count(),
+        nodes: staying(&status.base).count(),
         replicas: status.base.replication_factor as usize,
         split_bytes,
         first_split_bytes: status.first_split_bytes,

@@ -8,7 +8,7 @@ use borough_proto::health::conditions::LOST_SHARD_REMEDY;
 use borough_proto::rest::http_api::NodeStatus;
 use tokio::time::{Instant, sleep};
 
-use super::SILENCE_MAX;
+use super::{SILENCE_MAX, staying};
 use crate::cli::NodeName;
 use crate::exit::{say, warn};
 
@@ -47,20 +47,16 @@ fn at(nodes: &[NodeStatus], address: &str) -> Result<u64> {
 /// `true` if those are fewer than the replicas, so that the removal has to be forced, although it costs no copy.
 pub(super) async fn wait_for_replacement(admin: &Admin, old: u64) -> Result<bool> {
     let before = admin.status().await?;
-    let is_staying =
-        |node: &NodeStatus| node.id == old && !matches!(node.state.as_str(), "draining" | "removed");
     // An earlier run has got further, or the cluster will say that there is no such node.
-    if !before.nodes.iter().any(is_staying) {
+    if !staying(&before).any(|node| node.id == old) {
         return Ok(false);
     }
     if before.shards.iter().any(|shard| shard.state == "unavailable") {
         warn(&format!("no node can be replaced while a shard has no quorum; {LOST_SHARD_REMEDY}"));
     }
-    let members =
-        || before.nodes.iter().filter(|node| !matches!(node.state.as_str(), "draining" | "removed"));
     let replicas = before.replication_factor as usize;
-    let needed = members().count().min(replicas);
-    let after = members().filter(|node| node.id == old || node.state != "down").count();
+    let needed = staying(&before).count().min(replicas);
+    let after = staying(&before).filter(|node| node.id == old || node.state != "down").count();
     ensure!(
         after >= needed,
         "replacing node {old} would leave too few nodes: {after} for {needed} replicas; first add nodes, start those \
