@@ -90,9 +90,9 @@ pub fn mask_password(text: &str) -> String {
     format!("{}***{}", text.split_at(start).0, text.split_at(end).1)
 }
 
-/// Says what a command has changed that cannot be undone, or that makes the cluster less safe.
-pub(crate) fn warn(change: &str) {
-    say(&format!("warning: {change}"));
+/// A warning on stderr, such as for a change that cannot be undone, or that makes the cluster less safe.
+pub(crate) fn warn(text: &str) {
+    say(&format!("warning: {text}"));
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! `borough doctor`: finds problems in a cluster and on a node's machine, and says how to fix them.
 
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use borough_client::{Admin, Error};
 use borough_launch::plain_http::Http;
 use borough_net::http_client::BadCertificate;
+use borough_proto::cluster::token::now_ms;
 use borough_proto::health::doctor::{Evidence, Level, Report};
 use borough_proto::rest::http_api::{ClusterStatus, TokenList, Whoami};
 use borough_proto::text::escape;
@@ -135,8 +136,7 @@ async fn check_cluster(admin: &Admin, optional: bool) -> (Report, Option<Cluster
         router_view: view.ok(),
         tokens,
     };
-    let mut report =
-        Report::of_cluster(&evidence, UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);
+    let mut report = Report::of_cluster(&evidence, now_ms());
     if optional && unreachable {
         report.ok = true;
         for finding in &mut report.findings {

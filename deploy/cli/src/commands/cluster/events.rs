@@ -5,7 +5,7 @@ use borough_proto::rest::http_api::{ClusterEvent, format_time};
 
 use crate::cli::EventsArgs;
 use crate::commands::client;
-use crate::exit::{print, print_data, say};
+use crate::exit::{print, print_data, warn};
 
 /// Prints one line for each event, the newest last, or JSON.
 ///
@@ -17,7 +17,7 @@ pub async fn run(args: EventsArgs) -> Result<()> {
         return print_data(&format!("{}\n", serde_json::to_string(&list)?));
     }
     for node in &list.unreachable {
-        say(&format!("warning: node {node} did not respond; events may be missing"));
+        warn(&format!("node {node} did not respond; events may be missing"));
     }
     print(&list.items.iter().rev().map(line).collect::<String>())
 }

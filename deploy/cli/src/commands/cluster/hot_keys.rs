@@ -5,7 +5,7 @@ use borough_proto::health::diagnostics::{HotKey, HotKeys};
 
 use crate::cli::HotArgs;
 use crate::commands::client;
-use crate::exit::{print, print_data, say};
+use crate::exit::{print, print_data, warn};
 use crate::terminal;
 
 /// Prints the keys as a table or as JSON.
@@ -19,7 +19,7 @@ pub async fn run(args: HotArgs) -> Result<()> {
     }
     let hot: HotKeys = serde_json::from_slice(&json).context("cannot parse the hot keys")?;
     for node in &hot.unreachable {
-        say(&format!("warning: node {node} did not respond; its keys are missing"));
+        warn(&format!("node {node} did not respond; its keys are missing"));
     }
     if hot.items.is_empty() {
         return print("no key had enough requests in the last 10 seconds\n");

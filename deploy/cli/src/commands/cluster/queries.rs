@@ -6,7 +6,7 @@ use borough_proto::text::escape;
 
 use crate::cli::QueriesArgs;
 use crate::commands::client;
-use crate::exit::{print, print_data, say};
+use crate::exit::{print, print_data, warn};
 use crate::hints::index_command;
 
 /// Prints the queries as text or as JSON.
@@ -20,7 +20,7 @@ pub async fn run(args: QueriesArgs) -> Result<()> {
     }
     let shapes: QueryShapes = serde_json::from_slice(&json).context("cannot parse the queries")?;
     for node in &shapes.unreachable {
-        say(&format!("warning: node {node} did not respond; some queries may be missing"));
+        warn(&format!("node {node} did not respond; some queries may be missing"));
     }
     if shapes.items.is_empty() {
         return print("no query was slow, scanned or sorted in the last 15 minutes\n");

@@ -1,9 +1,10 @@
 //! `borough cluster status`: a summary on a terminal, full tables or JSON elsewhere.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use borough_client::Admin;
+use borough_proto::cluster::token::now_ms;
 use borough_proto::health::conditions::Severity;
 use borough_proto::rest::http_api::{ClusterDetails, ClusterStatus};
 use borough_proto::text::escape;
@@ -118,7 +119,7 @@ fn render(json: &[u8], args: &StatusArgs, window: Option<Size>) -> Result<String
 }
 
 fn raised(status: &ClusterDetails) -> Vec<borough_client::Condition> {
-    status.conditions_at(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64)
+    status.conditions_at(now_ms())
 }
 
 fn conditions(status: &ClusterDetails) -> String {

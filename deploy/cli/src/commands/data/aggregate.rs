@@ -10,7 +10,7 @@ use borough_transfer::export::one_line;
 use crate::cli::AggregateArgs;
 use crate::commands::client;
 use crate::commands::data::documents::{count_deadline, sort_keys};
-use crate::exit::{print_data, say};
+use crate::exit::{print_data, warn};
 
 /// # Errors
 /// When no index narrows the filter, or the result is past a limit.
@@ -39,13 +39,13 @@ pub async fn run(args: AggregateArgs) -> Result<()> {
         print_data(&format!("{}\n", one_line(&serde_json::to_string(item)?)))?;
     }
     for warning in warnings {
-        say(&format!("warning: {warning}"));
+        warn(&warning);
     }
     for (name, _) in select {
         match items.iter().filter_map(|item| *item.skipped.get(name)?).sum::<u64>() {
             0 => {}
-            1 => say(&format!("warning: {name} skipped 1 value that is not a number")),
-            count => say(&format!("warning: {name} skipped {count} values that are not numbers")),
+            1 => warn(&format!("{name} skipped 1 value that is not a number")),
+            count => warn(&format!("{name} skipped {count} values that are not numbers")),
         }
     }
     Ok(())

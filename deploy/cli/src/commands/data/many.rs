@@ -8,7 +8,7 @@ use serde_json::json;
 use crate::cli::{DeleteManyArgs, Matches, Target, UpdateManyArgs};
 use crate::commands::client;
 use crate::commands::data::documents::{count_deadline, edit, print_line, sort_keys, ttl};
-use crate::exit::say;
+use crate::exit::warn;
 use crate::terminal;
 
 /// # Errors
@@ -57,5 +57,5 @@ fn search(matches: &Matches, target: &Target) -> Result<Search<Json>> {
 }
 
 async fn run(write: WriteMany) -> Result<u64> {
-    Ok(Box::pin(write.run_with_warnings(|warning| say(&format!("warning: {warning}")))).await?)
+    Ok(Box::pin(write.run_with_warnings(|warning| warn(&warning))).await?)
 }

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::cli::QueryArgs;
 use crate::commands::client;
 use crate::commands::data::documents::{count_deadline, sort_keys};
-use crate::exit::{print_data, say};
+use crate::exit::{print_data, warn};
 
 /// The warnings, the total and the plan of each page go to standard error.
 ///
@@ -26,7 +26,7 @@ pub async fn run(args: QueryArgs) -> Result<()> {
     let mut pages = search(&client(&args.target)?, &args)?.page_size(page_size).pages();
     while let Some(page) = pages.try_next().await? {
         for warning in &page.warnings {
-            say(&format!("warning: {warning}"));
+            warn(warning);
         }
         if let Some(total) = page.total_size {
             eprintln!("total: {total}");
