@@ -78,7 +78,7 @@ pub(super) fn at_risk(facts: &Facts<'_>) -> Vec<Condition> {
     }
     let conditions = facts.map.subscriptions.iter().flat_map(|info| {
         let risk = risks.get(&info.id).copied().unwrap_or_default();
-        [filling(info, risk.full_percent), dropping(info, risk.idle_since_ms)]
+        [filling(info, risk.full_percent), dropping(facts.map, info, risk.idle_since_ms)]
     });
     conditions.flatten().collect()
 }
@@ -99,11 +99,16 @@ fn filling(info: &wire::SubscriptionInfo, percent: u64) -> Option<Condition> {
     Some(Kind::BACKLOG_FILLING.warning(format!("subscription {name}"), message, remedy))
 }
 
-fn dropping(info: &wire::SubscriptionInfo, idle_since_ms: Option<u64>) -> Option<Condition> {
+fn dropping(
+    map: &wire::ClusterMap,
+    info: &wire::SubscriptionInfo,
+    idle_since_ms: Option<u64>,
+) -> Option<Condition> {
     if info.refuse_when_full {
         return None;
     }
-    let name = &info.name;
+    // The catalog deletes a subscription together with its collection.
+    let (name, collection) = (&info.name, &map.find_collection(info.collection)?.name);
     let idle = if info.drops_when_idle() { ", and after 24 hours without workers" } else { "" };
     let waited = idle_since_ms.map(|since_ms| format!("; some have waited since {}", format_time(since_ms)));
     let message = format!(
@@ -112,7 +117,7 @@ fn dropping(info: &wire::SubscriptionInfo, idle_since_ms: Option<u64>) -> Option
     );
     let remedy = format!(
         "unless its jobs are disposable, set its whenFull to \"refuse\", as with \
-         `borough subscription create {name} --collection COLLECTION --when-full refuse`"
+         `borough subscription create {name} --collection {collection} --when-full refuse`"
     );
     Some(Kind::JOBS_AT_RISK.warning(format!("subscription {name}"), message, remedy))
 }
@@ -121,14 +126,39 @@ fn dropping(info: &wire::SubscriptionInfo, idle_since_ms: Option<u64>) -> Option
 mod tests {
     use super::*;
 
+    fn map() -> wire::ClusterMap {
+        let collection = |(id, name): (u32, &str)| wire::CollectionInfo {
+            id,
+            name: name.to_owned(),
+            ..Default::default()
+        };
+        wire::ClusterMap {
+            collections: [(1, "users"), (2, "orders")].map(collection).into(),
+            ..Default::default()
+        }
+    }
+
+    fn mail() -> wire::SubscriptionInfo {
+        wire::SubscriptionInfo { name: "mail".to_owned(), collection: 2, ..Default::default() }
+    }
+
+    #[test]
+    fn the_command_that_stops_the_dropping_names_the_collection() {
+        let remedy = dropping(&map(), &mail(), None).unwrap().remedy;
+        assert!(
+            remedy.ends_with("`borough subscription create mail --collection orders --when-full refuse`"),
+            "{remedy}"
+        );
+    }
+
     #[test]
     fn a_subscription_that_drops_is_always_named_and_one_that_refuses_only_as_it_fills() {
-        let drops = wire::SubscriptionInfo { name: "mail".to_owned(), ..Default::default() };
+        let (map, drops) = (map(), mail());
         let refuses = wire::SubscriptionInfo { refuse_when_full: true, ..drops.clone() };
-        assert_eq!([dropping(&refuses, None), filling(&refuses, 0)], [None, None]);
+        assert_eq!([dropping(&map, &refuses, None), filling(&refuses, 0)], [None, None]);
         for (condition, text) in [
-            (dropping(&drops, None), "mail drops its oldest jobs when it is full, and after 24 hours"),
-            (dropping(&drops, Some(0)), "since 1970-"),
+            (dropping(&map, &drops, None), "mail drops its oldest jobs when it is full, and after 24 hours"),
+            (dropping(&map, &drops, Some(0)), "since 1970-"),
             (filling(&drops, 50), "50% full in a shard, which drops"),
             (filling(&refuses, 50), "50% full in a shard, which refuses"),
             (filling(&refuses, 120), "mail is full"),
