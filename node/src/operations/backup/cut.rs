@@ -81,8 +81,8 @@ pub async fn history(node: &Node, read: wire::ReadHistory) -> Result<wire::Backu
 }
 
 fn failed(reason: String) -> Fault {
-    tracing::debug!(reason, "cut failed");
-    Fault::new(FaultCode::Busy, format!("failed to take a consistent cut: {reason}"))
+    tracing::debug!(reason, "backup attempt failed");
+    Fault::new(FaultCode::Busy, format!("failed to take a consistent backup: {reason}"))
 }
 
 async fn current_map(control: &Control, meta: &Group) -> Result<wire::ClusterMap, Fault> {
@@ -241,5 +241,15 @@ impl Attempt {
             Ok(Some(reply)) => Err(reply.refused),
             Ok(None) | Err(_) => Err(format!("node {} did not respond", to.get())),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_speaks_of_a_backup() {
+        assert_eq!(failed("why".to_owned()).detail, "failed to take a consistent backup: why");
     }
 }

@@ -32,7 +32,7 @@ enum Refusal {
     NotLeader,
     #[error("it is being split or merged")]
     Sealed,
-    #[error("another cut took over")]
+    #[error("another backup took over")]
     Superseded,
     #[error("a participant of a transaction did not respond")]
     Unresolved,

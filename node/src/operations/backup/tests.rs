@@ -56,6 +56,7 @@ async fn only_the_newest_attempt_is_confirmed() {
     for (late, attempt) in [(Phase::Close, 2), (Phase::Close, 3), (Phase::Confirm, 1), (Phase::Confirm, 4)] {
         assert!(phase(&alone, late, attempt).await.is_err(), "{late:?} {attempt}");
     }
+    assert_eq!(phase(&alone, Phase::Close, 2).await.unwrap_err(), "shard 0: another backup took over");
     phase(&alone, Phase::Confirm, 3).await.unwrap();
     alone.end().await;
 }
