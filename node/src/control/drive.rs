@@ -172,24 +172,12 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
         }
         Step::Move { operation, position, group, epoch, act: Act::Switch { voters } } => {
             let finish = wire::FinishMove { operation, r#move: position, epoch };
-            let request = wire::ReconfigureRequest {
-                group: group.get(),
-                voters: members(&voters),
-                leader: 0,
-                epoch,
-                term,
-            };
+            let request = change_voters(group, &voters, epoch, term);
             switch(node, busy, (operation, position), request, Change::FinishMove(finish));
         }
         Step::Move { operation, position, group, epoch, act: Act::Undo { voters } } => {
             let undo = wire::UndoMove { operation, r#move: position, undone: true, epoch };
-            let request = wire::ReconfigureRequest {
-                group: group.get(),
-                voters: members(&voters),
-                leader: 0,
-                epoch,
-                term,
-            };
+            let request = change_voters(group, &voters, epoch, term);
             switch(node, busy, (operation, position), request, Change::UndoMove(undo));
         }
         Step::Transfer { group, epoch, to } => {
@@ -204,10 +192,7 @@ async fn carry_out(node: &Arc<Node>, busy: &Arc<Busy>, term: u64, step: Step) {
                 ask(node, busy, request);
             }
         }
-        Step::Align { group, epoch, voters } => {
-            let voters = members(&voters);
-            ask(node, busy, wire::ReconfigureRequest { group: group.get(), voters, leader: 0, epoch, term });
-        }
+        Step::Align { group, epoch, voters } => ask(node, busy, change_voters(group, &voters, epoch, term)),
     }
 }
 
@@ -279,12 +264,18 @@ fn replica_nodes(node: &Node, group: GroupId) -> Vec<NodeId> {
     info.iter().flat_map(|info| &info.replicas).map(|replica| NodeId(replica.node)).collect()
 }
 
-fn members(voters: &BTreeMap<ReplicaId, NodeId>) -> Vec<wire::ReplicaInfo> {
+fn change_voters(
+    group: GroupId,
+    voters: &BTreeMap<ReplicaId, NodeId>,
+    epoch: u64,
+    term: u64,
+) -> wire::ReconfigureRequest {
     let role = wire::ReplicaRole::Voter.into();
-    voters
+    let voters = voters
         .iter()
         .map(|(replica, node)| wire::ReplicaInfo { id: replica.get(), node: node.get(), role })
-        .collect()
+        .collect();
+    wire::ReconfigureRequest { group: group.get(), voters, leader: 0, epoch, term }
 }
 
 async fn record(node: &Arc<Node>, change: Change) {
