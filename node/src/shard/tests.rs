@@ -3,6 +3,8 @@
 //! The clock is paused, and the log gathers what it is given before it writes: that time passes when nobody has anything else
 //! to do. So whatever begins before it is over is in the log together.
 
+pub mod hooked;
+
 use std::time::Duration;
 
 use borough_node_storage::identity::DataDir;

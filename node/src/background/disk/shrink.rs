@@ -175,55 +175,21 @@ fn read_peaks(dir: &Path) -> HashMap<u64, u64> {
 
 #[cfg(test)]
 mod tests {
-    use borough_node_storage::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, StoreError};
-    use bytes::Bytes;
+    use borough_node_storage::store::{MemoryEngine, StoreError};
 
     use super::*;
     use crate::shard::tests::Alone;
-
-    /// An engine, or one of its spaces, whose flushes meet damage.
-    #[derive(Debug)]
-    struct Damaged<T>(T);
-
-    impl Engine for Damaged<MemoryEngine> {
-        fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
-            Ok(Arc::new(Damaged(self.0.open_space(id)?)))
-        }
-
-        fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-            self.0.spaces()
-        }
-
-        fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
-            self.0.drop_space(id)
-        }
-
-        fn disk_bytes(&self) -> Result<u64, StoreError> {
-            self.0.disk_bytes()
-        }
-    }
-
-    impl Space for Damaged<Arc<dyn Space>> {
-        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-            self.0.get(key)
-        }
-
-        fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-            self.0.scan(range, reverse)
-        }
-
-        fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-            self.0.apply(batch)
-        }
-
-        fn flush(&self) -> Result<(), StoreError> {
-            Err(StoreError::Damaged { space: "test".to_owned(), detail: "checksum".to_owned() })
-        }
-    }
+    use crate::shard::tests::hooked::{self, Call};
 
     #[tokio::test(start_paused = true)]
     async fn damage_that_the_flush_before_shrinking_meets_marks_its_replica() {
-        let alone = Alone::on(Arc::new(Damaged(MemoryEngine::new())), Duration::from_millis(1), |_| {}).await;
+        let engine = hooked::engine(|call| match call {
+            Call::Flush(_) => {
+                Err(StoreError::Damaged { space: "test".to_owned(), detail: "checksum".to_owned() })
+            }
+            _ => Ok(()),
+        });
+        let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
         alone.write(1, vec![borough_state::tests::put("id", "{}")]).await;
         alone.node.disk.full.store(true, Ordering::Relaxed);
         alone.node.disk.free_bytes.store(1 << 20, Ordering::Relaxed);

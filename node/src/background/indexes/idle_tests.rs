@@ -3,7 +3,7 @@
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use borough_node_storage::store::{Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError};
+use borough_node_storage::store::Batch;
 use borough_proto::cluster::format;
 use borough_state::document_key;
 use borough_state::tests::put;
@@ -13,50 +13,10 @@ use prost::Message as _;
 use super::*;
 use crate::background::subscriptions;
 use crate::shard::tests::Alone;
+use crate::shard::tests::hooked::{self, Call};
 
 const INDEXES: u32 = 40;
 const MINUTE: Duration = Duration::from_secs(60);
-
-/// An engine or one of its spaces, and the number of scans in all of them.
-#[derive(Debug)]
-struct Counting<T>(T, Arc<AtomicUsize>);
-
-impl Engine for Counting<MemoryEngine> {
-    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
-        Ok(Arc::new(Counting(self.0.open_space(id)?, Arc::clone(&self.1))))
-    }
-
-    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-        self.0.spaces()
-    }
-
-    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
-        self.0.drop_space(id)
-    }
-
-    fn disk_bytes(&self) -> Result<u64, StoreError> {
-        self.0.disk_bytes()
-    }
-}
-
-impl Space for Counting<Arc<dyn Space>> {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.0.get(key)
-    }
-
-    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-        self.1.fetch_add(1, Relaxed);
-        self.0.scan(range, reverse)
-    }
-
-    fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-        self.0.apply(batch)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.0.flush()
-    }
-}
 
 /// Collection 2 has a subscription, and these indexes. Those with even ids are unique.
 fn map(epoch: u64, indexes: std::ops::Range<u32>) -> Arc<ClusterMap> {
@@ -127,7 +87,13 @@ async fn settle(alone: &Alone, count: usize) {
 #[tokio::test(start_paused = true)]
 async fn unused_definitions_cause_no_scans() {
     let scans = Arc::new(AtomicUsize::new(0));
-    let engine = Arc::new(Counting(MemoryEngine::new(), Arc::clone(&scans)));
+    let counted = Arc::clone(&scans);
+    let engine = hooked::engine(move |call| {
+        if matches!(call, Call::Scan) {
+            counted.fetch_add(1, Relaxed);
+        }
+        Ok(())
+    });
     let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
     let (node, machine) = (&alone.node, &alone.shard.machine);
     // After one slow scan, an empty list would be remembered as a gap, and later scans would not reach the engine.

@@ -148,14 +148,13 @@ impl ReplicaState {
 mod tests {
     use std::sync::atomic::AtomicUsize;
 
-    use borough_node_storage::store::{
-        Batch, Engine, KeyRange, MemoryEngine, Scan, Space, SpaceId, StoreError,
-    };
+    use borough_node_storage::store::Engine;
     use borough_state::parse_key;
     use borough_state::tests::put;
 
     use super::*;
     use crate::shard::tests::Alone;
+    use crate::shard::tests::hooked::{self, Call};
 
     #[derive(Debug, Default)]
     struct Reads {
@@ -163,56 +162,23 @@ mod tests {
         running_max: AtomicUsize,
     }
 
-    /// An engine, or one of its spaces, that takes milliseconds to read a document.
-    #[derive(Debug)]
-    struct Slow<T>(T, Arc<Reads>);
-
-    impl Engine for Slow<MemoryEngine> {
-        fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
-            Ok(Arc::new(Slow(self.0.open_space(id)?, Arc::clone(&self.1))))
-        }
-
-        fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-            self.0.spaces()
-        }
-
-        fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
-            self.0.drop_space(id)
-        }
-
-        fn disk_bytes(&self) -> Result<u64, StoreError> {
-            self.0.disk_bytes()
-        }
-    }
-
-    impl Space for Slow<Arc<dyn Space>> {
-        fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-            if parse_key(key).is_some() {
-                let running = self.1.running.fetch_add(1, Ordering::Relaxed) + 1;
-                self.1.running_max.fetch_max(running, Ordering::Relaxed);
+    /// An engine that takes milliseconds to read a document.
+    fn slow(reads: Arc<Reads>) -> Arc<dyn Engine> {
+        hooked::engine(move |call| {
+            if matches!(call, Call::Get(key) if parse_key(key).is_some()) {
+                let running = reads.running.fetch_add(1, Ordering::Relaxed) + 1;
+                reads.running_max.fetch_max(running, Ordering::Relaxed);
                 std::thread::sleep(Duration::from_millis(5));
-                self.1.running.fetch_sub(1, Ordering::Relaxed);
+                reads.running.fetch_sub(1, Ordering::Relaxed);
             }
-            self.0.get(key)
-        }
-
-        fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-            self.0.scan(range, reverse)
-        }
-
-        fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-            self.0.apply(batch)
-        }
-
-        fn flush(&self) -> Result<(), StoreError> {
-            self.0.flush()
-        }
+            Ok(())
+        })
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn the_documents_of_entries_are_read_in_parallel_on_a_bounded_number_of_threads() {
         let reads = Arc::new(Reads::default());
-        let engine = Arc::new(Slow(MemoryEngine::new(), Arc::clone(&reads)));
+        let engine = slow(Arc::clone(&reads));
         let alone = Alone::on(engine, Duration::from_millis(1), |_| {}).await;
         let running_max = || reads.running_max.load(Ordering::Relaxed);
         for round in (0..50).take_while(|_| running_max() < LOAD_THREADS / 2) {

@@ -7,7 +7,6 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use borough_net::exchange::channel::ChannelSettings;
-use borough_node_storage::store::{Batch, KeyRange, Scan, Space, SpaceId};
 use borough_state::tests::{MemoryView, apply_group, command, log_strategy, put, unit};
 use openraft::async_runtime::WatchReceiver;
 use openraft::storage::RaftStateMachine;
@@ -28,6 +27,7 @@ use crate::raft::snapshot::SnapshotSender;
 use crate::raft::transport::network::NetworkFactory;
 use crate::raft::types::{Member, TypeConfig};
 use crate::raft::{Group, Groups, Peers, ProposeError};
+use crate::shard::tests::hooked::Call;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -156,89 +156,20 @@ fn acknowledged_writes_survive_any_crash() {
         .unwrap();
 }
 
-/// Called before every flush, with the space's generation.
-type OnFlush = Box<dyn Fn(u64) -> Result<(), StoreError> + Send + Sync>;
-/// Called before every batch.
-type OnApply = Box<dyn Fn() -> Result<(), StoreError> + Send + Sync>;
-
-/// The in-memory engine, with flushes that can block or fail and batches that can fail.
-struct Hooked {
-    memory: MemoryEngine,
-    on_flush: Arc<OnFlush>,
-    on_apply: Arc<OnApply>,
-}
-
-struct HookedSpace {
-    space: Arc<dyn Space>,
-    generation: u64,
-    on_flush: Arc<OnFlush>,
-    on_apply: Arc<OnApply>,
-}
-
-impl std::fmt::Debug for Hooked {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.memory.fmt(f)
-    }
-}
-
-impl std::fmt::Debug for HookedSpace {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.space.fmt(f)
-    }
-}
-
-impl Engine for Hooked {
-    fn open_space(&self, id: SpaceId) -> Result<Arc<dyn Space>, StoreError> {
-        let (on_flush, on_apply) = (Arc::clone(&self.on_flush), Arc::clone(&self.on_apply));
-        let space = self.memory.open_space(id)?;
-        Ok(Arc::new(HookedSpace { space, generation: id.generation, on_flush, on_apply }))
-    }
-
-    fn spaces(&self) -> Result<Vec<SpaceId>, StoreError> {
-        self.memory.spaces()
-    }
-
-    fn drop_space(&self, id: SpaceId) -> Result<(), StoreError> {
-        self.memory.drop_space(id)
-    }
-
-    fn disk_bytes(&self) -> Result<u64, StoreError> {
-        self.memory.disk_bytes()
-    }
-}
-
-impl Space for HookedSpace {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, StoreError> {
-        self.space.get(key)
-    }
-
-    fn scan(&self, range: KeyRange, reverse: bool) -> Scan<'_> {
-        self.space.scan(range, reverse)
-    }
-
-    fn apply(&self, batch: Batch) -> Result<(), StoreError> {
-        (self.on_apply)()?;
-        self.space.apply(batch)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        (self.on_flush)(self.generation)?;
-        self.space.flush()
-    }
-}
-
+/// The in-memory engine, which calls `on_flush` before every flush, with the space's generation.
 fn hooked(on_flush: impl Fn(u64) -> Result<(), StoreError> + Send + Sync + 'static) -> Arc<dyn Engine> {
     failing(on_flush, || Ok(()))
 }
 
+/// Also calls `on_apply` before every batch.
 fn failing(
     on_flush: impl Fn(u64) -> Result<(), StoreError> + Send + Sync + 'static,
     on_apply: impl Fn() -> Result<(), StoreError> + Send + Sync + 'static,
 ) -> Arc<dyn Engine> {
-    buffered(Arc::new(Hooked {
-        memory: MemoryEngine::new(),
-        on_flush: Arc::new(Box::new(on_flush)),
-        on_apply: Arc::new(Box::new(on_apply)),
+    buffered(crate::shard::tests::hooked::engine(move |call| match call {
+        Call::Flush(id) => on_flush(id.generation),
+        Call::Apply => on_apply(),
+        Call::Get(_) | Call::Scan => Ok(()),
     }))
 }
 
