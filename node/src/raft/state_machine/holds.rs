@@ -18,7 +18,7 @@ pub(super) struct Hold {
     index: u64,
     /// Set once the snapshot is installed.
     until: Option<Instant>,
-    receiver: Option<Receiver>,
+    receiver: Receiver,
 }
 
 /// How far a follower has come in the leader's log.
@@ -56,9 +56,9 @@ impl ReplicaState {
     /// Otherwise the log could be purged during the transfer, and each following snapshot would be outdated
     /// on arrival too.
     /// After the transfer, the hold lasts while the replica `to` is catching up.
-    pub fn hold_log(&self, index: u64, to: Option<ReplicaId>) -> u64 {
+    pub fn hold_log(&self, index: u64, to: ReplicaId) -> u64 {
         let hold = self.next_hold.fetch_add(1, Ordering::Relaxed);
-        let receiver = to.map(|to| Receiver { replica: to.get(), matched: 0, lag: u64::MAX });
+        let receiver = Receiver { replica: to.get(), matched: 0, lag: u64::MAX };
         self.held.lock().insert(hold, Hold { index, until: None, receiver });
         hold
     }
@@ -76,8 +76,8 @@ impl ReplicaState {
 
     /// Extends the holds of the replicas that are catching up.
     pub(in crate::raft) fn renew_holds(&self, progress_of: impl Fn(u64) -> Option<Progress>) {
-        for hold in self.held.lock().values_mut() {
-            if let (Some(until), Some(receiver)) = (&mut hold.until, &mut hold.receiver)
+        for Hold { until, receiver, .. } in self.held.lock().values_mut() {
+            if let Some(until) = until
                 && let Some(progress) = progress_of(receiver.replica)
             {
                 let owed = self.owed(receiver.replica).unwrap_or(0);
@@ -110,7 +110,7 @@ mod tests {
     async fn the_log_is_kept_for_as_long_as_the_receiver_of_a_snapshot_catches_up() {
         let alone = Alone::start(Duration::from_millis(1)).await;
         let (state, to) = (&alone.shard.group.state, ReplicaId(2));
-        state.release_log(state.hold_log(7, Some(to)), true);
+        state.release_log(state.hold_log(7, to), true);
         state.owes(to, 1000);
         // It falls behind while it is throttled, then gains on the writes, and at last is slower than they are.
         for (matched, last) in

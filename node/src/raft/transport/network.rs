@@ -236,7 +236,7 @@ struct LogHold {
 
 impl LogHold {
     fn new(state: &Arc<ReplicaState>, index: u64, to: ReplicaId) -> Self {
-        Self { state: Arc::clone(state), hold: state.hold_log(index, Some(to)), installed: false }
+        Self { state: Arc::clone(state), hold: state.hold_log(index, to), installed: false }
     }
 }
 

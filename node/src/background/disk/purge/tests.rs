@@ -53,7 +53,7 @@ async fn a_log_is_purged_through_its_barrier_but_not_during_a_transfer() {
     let alone = Alone::start(Duration::from_millis(1)).await;
     let (group, map, mut work) = (Arc::clone(&alone.shard.group), map(true), StageWork::default());
     alone.write(1, vec![put("before", "{}")]).await;
-    let (barrier, hold) = (group.state.applied(), group.state.hold_log(0, None));
+    let (barrier, hold) = (group.state.applied(), group.state.hold_log(0, ReplicaId(2)));
     assert_eq!(work.purge_log(&alone.node, &map, &group).await.unwrap_err(), "a snapshot is being sent");
     alone.write(1, vec![put("after", "{}")]).await;
     group.state.release_log(hold, false);
