@@ -12,7 +12,7 @@ use borough_proto::wire::{self, MoveStep, NodeState, OperationKind, OperationSta
 use borough_proto::{GroupId, NodeId, ShardId};
 
 use super::balance::{self, Standing};
-use super::catalog::operations::{is_open, is_unfinished};
+use super::catalog::operations::{is_active, is_open, is_unfinished};
 use super::catalog::reshard::is_reshard;
 use super::observe::{Health, Observed};
 use super::{plan, progress};
@@ -164,8 +164,7 @@ impl Ahead {
             BTreeSet::new()
         };
         let is_asked = |operation: &wire::Operation| {
-            operation.kind() == OperationKind::Rebalance
-                && matches!(operation.state(), OperationState::Running | OperationState::Paused)
+            operation.kind() == OperationKind::Rebalance && is_active(operation)
         };
         let rebalances =
             (settings.rebalance && !catalog.balance_held) || catalog.operations.iter().any(is_asked);

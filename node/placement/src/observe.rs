@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use borough_proto::cluster::membership::Wait;
 use borough_proto::rest::http_api::StartProgress;
+use borough_proto::text::units::millis;
 use borough_proto::{GroupId, NodeId, ShardId, wire};
 use tokio::time::Instant;
 
@@ -68,7 +69,7 @@ pub fn size_of_replica(replica: &wire::ReplicaReport) -> u64 {
 }
 
 fn silence(node: NodeId, time: Duration) -> wire::Silence {
-    wire::Silence { node: node.get(), ms: u64::try_from(time.as_millis()).unwrap_or(u64::MAX) }
+    wire::Silence { node: node.get(), ms: millis(time) }
 }
 
 /// The reports of one term of leadership.

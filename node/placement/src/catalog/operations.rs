@@ -85,9 +85,7 @@ pub(super) fn start(catalog: &mut wire::Catalog, start: wire::StartOperation) ->
         step.learner = 0;
     }
     let same = |operation: &&mut wire::Operation| {
-        matches!(operation.state(), OperationState::Running | OperationState::Paused)
-            && operation.kind() == kind
-            && operation.node == start.node
+        is_active(operation) && operation.kind() == kind && operation.node == start.node
     };
     if let Some(operation) = catalog.operations.iter_mut().find(same) {
         touched |= !moves.is_empty() || (start.remove && !operation.remove);
@@ -320,9 +318,7 @@ pub(super) fn undrain(catalog: &mut wire::Catalog, node: u64) -> wire::CatalogRe
         return refuse(format!("node {node} was removed from the cluster"));
     }
     let drains = catalog.operations.iter_mut().filter(|operation| {
-        operation.kind() == OperationKind::Drain
-            && operation.node == node
-            && matches!(operation.state(), OperationState::Running | OperationState::Paused)
+        operation.kind() == OperationKind::Drain && operation.node == node && is_active(operation)
     });
     let mut operation = 0;
     for drain in drains {

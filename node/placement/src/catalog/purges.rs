@@ -10,7 +10,7 @@ use super::{changed, operations, refuse};
 
 /// Whether the operation is the current purge or the queued one.
 fn is_active(operation: &wire::Operation) -> bool {
-    operation.purge.is_some() && matches!(operation.state(), OperationState::Running | OperationState::Paused)
+    operation.purge.is_some() && operations::is_active(operation)
 }
 
 /// The current purge, which is the older one if another is queued.

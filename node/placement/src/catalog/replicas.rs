@@ -1,16 +1,16 @@
 //! Changes of the replication factor. The map has the new factor from the start, and an operation gets the moves.
 
 use borough_proto::limits::REPLICAS_MAX;
-use borough_proto::wire::{self, NodeState, OperationKind, OperationState};
+use borough_proto::wire::{self, NodeState, OperationKind};
 
 use super::{operations, refuse};
 
 /// The change that is running or paused.
 pub fn current(catalog: &wire::Catalog) -> Option<&wire::Operation> {
-    catalog.operations.iter().find(|operation| {
-        operation.kind() == OperationKind::Replicas
-            && matches!(operation.state(), OperationState::Running | OperationState::Paused)
-    })
+    catalog
+        .operations
+        .iter()
+        .find(|operation| operation.kind() == OperationKind::Replicas && operations::is_active(operation))
 }
 
 pub(super) fn set(catalog: &mut wire::Catalog, set: wire::SetReplicas) -> wire::CatalogReply {

@@ -64,7 +64,7 @@ pub struct Shard {
 
 /// `None` for a claim, or a document of a deleted collection.
 pub(super) fn document(definitions: &wire::ClusterMap, key: wire::DocumentKey) -> Option<RevivalDocument> {
-    let info = definitions.collections.iter().find(|info| info.id == key.collection)?;
+    let info = definitions.find_collection(key.collection)?;
     Some(RevivalDocument::new(info.name.clone(), key))
 }
 
