@@ -77,9 +77,9 @@ pub const ALL: &[Metric] = table! {
     Node Gauge "borough_cluster_backup_age_seconds" [] "Age of the newest finished backup; 0 if there is none";
     Node Gauge "borough_cluster_token_expiry_timestamp_seconds" [] "Unix time of the earliest expiry of a long-lived token, until a week after it; otherwise 0";
     Node Gauge "borough_cluster_standby" [] "1 if the cluster is a standby";
-    Node Gauge "borough_cluster_standby_lag_seconds" [] "Age of a standby's last whole cut, or of the one that it loads first";
+    Node Gauge "borough_cluster_standby_lag_seconds" [] "Age of a standby's last whole backup, or of the one that it loads first";
     Node Gauge "borough_erased_through_timestamp_seconds" [] "Start of the last finished purge: no member's files hold what was deleted before. 0 before the first";
-    Node Histogram "borough_cut_hold_duration_seconds" [] "Time for which a backup's cut held a shard's writes";
+    Node Histogram "borough_cut_hold_duration_seconds" [] "Time for which a backup held a shard's writes";
     Node Gauge "borough_meta_leader" [] "1 on the leader of the meta group, while it has a quorum";
     Node Gauge "borough_starting" [] "1 while the node is opening its data directory";
     Node Gauge "borough_start_progress_ratio" [] "Fraction of the current phase of that start that is done";

@@ -28,23 +28,23 @@ impl wire::Standby {
         let (cut, time, mut lines) = (round.cut, format_time(round.time_ms), Vec::new());
         if forced.abandoned_cut > 0 {
             lines.push(format!(
-                "the full load of cut {} was unfinished, so its documents are discarded",
+                "the full load of backup {} was unfinished, so its documents are discarded",
                 forced.abandoned_cut
             ));
         }
         if forced.partial && round.full {
             lines.push(format!(
-                "cut {cut} was being loaded in full: any document, event or job may be missing or outdated, and any \
+                "backup {cut} was being loaded in full: any document, event or job may be missing or outdated, and any \
                  transaction partial"
             ));
         } else if forced.partial {
             lines.push(format!(
-                "cut {cut} is only partly installed: writes from {} to {time} may be missing, and their transactions \
+                "backup {cut} is only partly installed: writes from {} to {time} may be missing, and their transactions \
                  partial; all earlier ones are there",
                 format_time(self.installed_time_ms)
             ));
             lines.push(format!(
-                "collections, indexes and subscriptions are defined as in cut {cut}, so those created in that period \
+                "collections, indexes and subscriptions are defined as in backup {cut}, so those created in that period \
                  may be empty"
             ));
             if !self.subscriptions.is_empty() {

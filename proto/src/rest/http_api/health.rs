@@ -140,11 +140,11 @@ pub struct StandbyInfo {
     pub state: String,
     /// The id of the cluster that it follows.
     pub primary: String,
-    /// The cut that is installed or being installed.
+    /// The number of the backup that is installed or being installed.
     pub cut: u64,
-    /// The time of that cut, in milliseconds since the Unix epoch.
+    /// The time of that backup, in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The age of the last cut that was installed completely. Absent while there is none, or it is dated in the future.
+    /// The age of the last completely installed backup. Absent while there is none, or it is dated in the future.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = f64, required = false))]
     pub lag_seconds: Option<f64>,

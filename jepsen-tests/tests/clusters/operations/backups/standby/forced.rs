@@ -76,14 +76,14 @@ async fn a_partial_cut_is_promoted_with_sound_indexes() -> Result<()> {
 
     let report = Box::pin(recover(&mut sites)).await?;
     ensure!(
-        report.contains("cut 2 is only partly installed") && report.contains("the same value"),
+        report.contains("backup 2 is only partly installed") && report.contains("the same value"),
         "{report}"
     );
     check_eq!(sites.from.ok("count members").await?.trim(), "10");
 
     let (to, new) = (&sites.to, &sites.standby.http());
     to.fails("standby promote --installed", "--force").await?;
-    let report = to.says("standby promote --from @ --force", "cut 2 is only partly installed").await?;
+    let report = to.says("standby promote --from @ --force", "backup 2 is only partly installed").await?;
     let blocked = report.lines().find(|line| line.contains("index email of members")).context("no index")?;
     ensure!(blocked.ends_with(": members/1") || blocked.ends_with(": members/20"), "{report}");
     to.says("standby promote --installed", blocked).await?;
@@ -110,7 +110,7 @@ async fn an_unfinished_full_load_falls_back_to_the_cut_before() -> Result<()> {
     let (to, new) = (&sites.to, &sites.standby.http());
     to.fails("standby promote --installed", "what it held before").await?;
     let report = to.says("standby promote --installed --force", "promoted at backup 1 ").await?;
-    ensure!(report.contains("the full load of cut 2 was unfinished"), "{report}");
+    ensure!(report.contains("the full load of backup 2 was unfinished"), "{report}");
     check_eq!(to.export("members").await?, sites.from.export("members").await?);
     check_eq!(to.ok("count members").await?.trim(), "8");
     set_email(new, 99, "7@example.com", 409).await?;
