@@ -1,17 +1,16 @@
 //! Runs an aggregate: merges the nodes' partial results, round by round.
 
-use borough_net::load::memory::Limit;
 use borough_proto::limits::{AGGREGATE_BYTES_MAX, GROUPS_MAX, LIMITED_GROUPS_BYTES_MAX};
 use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::rest::http_api::{AggregateItem, AggregateReply};
-use borough_proto::{ShardId, wire};
+use borough_proto::wire;
 use borough_query::Invalid;
 use borough_query::planner::aggregate::{AggregatePlan, Groups, Ranking};
 use tokio::time::Instant;
 
 use super::pace::{Pace, too_slow};
 use super::query::no_groups;
-use super::{ForwardError, ReadContext, Reader, Why, failure};
+use super::{ForwardError, ReadContext, Reader};
 
 /// Results that are computed before other requests get a turn.
 const CHUNK_ITEMS: usize = 128;
@@ -145,9 +144,7 @@ impl<C: ReadContext> Reader<'_, C> {
     }
 
     fn reserve_up_to(&self, reserved: &mut usize, bytes: usize) -> Result<(), ForwardError> {
-        if bytes > *reserved && !self.context.reserve_bytes(bytes - *reserved) {
-            return Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()));
-        }
+        self.reserve_more(bytes.saturating_sub(*reserved))?;
         *reserved = bytes.max(*reserved);
         Ok(())
     }

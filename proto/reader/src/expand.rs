@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
 
-use borough_net::load::memory::{self, Limit};
+use borough_net::load::memory;
 use borough_proto::data::document::put_presented;
 use borough_proto::data::work::Work;
 use borough_proto::limits::{
@@ -25,7 +25,7 @@ use borough_proto::limits::{
     QUERY_BYTES_MAX,
 };
 use borough_proto::rest::error::{Problem, ProblemType};
-use borough_proto::{ShardId, wire};
+use borough_proto::wire;
 use borough_query::index::row::Source;
 use borough_query::planner::expansion::{Expansion, Named};
 use borough_query::{Invalid, Projection};
@@ -33,7 +33,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use tokio::time::Instant;
 
 use super::scope::Keys;
-use super::{ForwardError, ReadContext, Reader, Selected, Why, failure};
+use super::{ForwardError, ReadContext, Reader, Selected, Why, is_too_costly};
 use crate::costly;
 
 /// Finding the keys in a document can cost as much as reading it this often.
@@ -449,18 +449,6 @@ impl<C: ReadContext> Reader<'_, C> {
         self.reserve_more(2 * (bytes - reply_bytes))?;
         Ok(documents)
     }
-
-    fn reserve_more(&self, bytes: usize) -> Result<(), ForwardError> {
-        if bytes == 0 || self.context.reserve_bytes(bytes) {
-            return Ok(());
-        }
-        Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()))
-    }
-}
-
-/// Unlike a rate limit, such a refusal does not pass with time.
-fn is_too_costly(problem: &Problem) -> bool {
-    ProblemType::of(problem) == Some(ProblemType::QueryTooCostly)
 }
 
 /// An item whose keys may be looked for on another thread.

@@ -3,9 +3,12 @@
 //!
 //! If one shard fails, the read fails. There are no partial results.
 
+use std::time::Duration;
+
 use borough_net::exchange::forward::failure;
 use borough_net::exchange::{Answer, ForwardError, Forwarder, Why};
-use borough_proto::rest::error::Problem;
+use borough_net::load::memory::Limit;
+use borough_proto::rest::error::{Problem, ProblemType};
 use borough_proto::{ClusterMap, ShardId, wire};
 use tokio::time::Instant;
 
@@ -116,7 +119,22 @@ impl<C: ReadContext> Reader<'_, C> {
         if self.context.reserve(document) {
             return Ok(());
         }
-        let detail = "too much response data in flight (limits.answer-bytes-max)";
-        Err(failure(self.shard_of(&document.id)?, Why::Overloaded, detail))
+        Err(failure(self.shard_of(&document.id)?, Why::Overloaded, &Limit::Replies.to_string()))
     }
+
+    fn reserve_more(&self, bytes: usize) -> Result<(), ForwardError> {
+        if bytes == 0 || self.context.reserve_bytes(bytes) {
+            return Ok(());
+        }
+        Err(failure(ShardId(0), Why::Overloaded, &Limit::Memory.to_string()))
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+/// Unlike a rate limit, such a refusal does not pass with time.
+fn is_too_costly(problem: &Problem) -> bool {
+    ProblemType::of(problem) == Some(ProblemType::QueryTooCostly)
 }

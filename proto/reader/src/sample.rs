@@ -81,10 +81,6 @@ impl<C: ReadContext> Reader<'_, C> {
         census
     }
 
-    fn sample_deadline(&self) -> Instant {
-        Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / TIME_PART
-    }
-
     /// `None` if a shard does not answer in time.
     async fn read_sample(
         &mut self,
@@ -103,7 +99,7 @@ impl<C: ReadContext> Reader<'_, C> {
             select: Some(Box::new(select)),
             ..Default::default()
         };
-        let until = self.sample_deadline();
+        let until = Instant::now() + self.time_left() / TIME_PART;
         let mut sample = Sample { matches: Vec::new(), is_complete: true };
         // In a large collection, the first shard already has more than its part.
         let (first, others) = shards.split_at_checked(1)?;

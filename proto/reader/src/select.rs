@@ -21,7 +21,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use self::skip::Samples;
-use super::{ForwardError, Found, ReadContext, Reader};
+use super::{ForwardError, Found, ReadContext, Reader, is_too_costly};
 
 /// One round may take this part of the bound on a query's work.
 const ROUNDS: u32 = 8;
@@ -269,7 +269,6 @@ impl<C: ReadContext> Reader<'_, C> {
             return Box::pin(self.select_as_planned(sorted)).await;
         }
         let mut result = self.select_as_planned(selection).await?;
-        let is_too_costly = |problem: &Problem| ProblemType::of(problem) == Some(ProblemType::QueryTooCostly);
         if let Some(sorted) = selection.sorted_instead.as_deref()
             && result.as_ref().is_err_and(is_too_costly)
         {
@@ -369,7 +368,7 @@ impl<C: ReadContext> Reader<'_, C> {
         let mut rows = VecDeque::new();
         let (mut merged, mut bytes) = (Merged::default(), 0);
         // A short page is better than a timeout.
-        let half_time = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / 2;
+        let half_time = Instant::now() + self.time_left() / 2;
         run.work = Work::default();
         'rounds: while !pending.is_empty() {
             let reached = run.frontier(&pending);

@@ -230,7 +230,7 @@ impl<C: ReadContext> Reader<'_, C> {
                 walk.legs.clone_from(first_legs);
                 replies.clear();
             }
-            let wanted = LONG_ROUND.min(self.deadline.saturating_duration_since(Instant::now()) / 16);
+            let wanted = LONG_ROUND.min(self.time_left() / 16);
             let growth = wanted.div_duration_f64(started.elapsed()).min(GROWTH_MAX.into());
             let most = GROWTH_MAX * asked.div_ceil(FULL_REQUESTS) as u32;
             walk.stretch = ((f64::from(walk.stretch) * growth) as u32).clamp(1, most);

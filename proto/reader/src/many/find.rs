@@ -6,6 +6,7 @@
 //!
 //! Each window reads all of the filter's index rows in its shards. Where a scan costs less than that, it takes over.
 
+use borough_net::load::memory::Limit;
 use borough_proto::cluster::key::hash_id;
 use borough_proto::{ShardId, wire};
 use borough_query::planner::search::Selection;
@@ -67,8 +68,7 @@ impl<C: ReadContext> Job<'_, C> {
                 bytes += matches.push_mut(found.into()).bytes();
             }
             if bytes > reserved && !self.reader.context.reserve_bytes(bytes - reserved) {
-                let detail = "too much response data in flight (limits.answer-bytes-max)";
-                return Err(failure(ShardId(0), Why::Overloaded, detail).into());
+                return Err(failure(ShardId(0), Why::Overloaded, &Limit::Replies.to_string()).into());
             }
             reserved = reserved.max(bytes);
             let Some(token) = next_page_token else { break true };

@@ -148,7 +148,7 @@ impl<C: ReadContext> Reader<'_, C> {
         }
         if may_guess && is_first {
             // The query has its result, which a slow or failed search for advice must not take away.
-            let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+            let wait = self.time_left() / ADVICE_PART;
             let _ = Box::pin(timeout(wait, self.guess(query, false, &mut guesses))).await;
         }
         let mistakes = misread.into_iter().chain(selection.proven.clone()).chain(guesses);
@@ -169,7 +169,7 @@ impl<C: ReadContext> Reader<'_, C> {
         if selection.after.is_some() {
             return None;
         }
-        let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+        let wait = self.time_left() / ADVICE_PART;
         let search = async {
             let mut sample = Vec::new();
             for bound in bounds.iter().take(SEARCHES_MAX) {
@@ -193,7 +193,7 @@ impl<C: ReadContext> Reader<'_, C> {
 
     /// Explains a quoted bound on `id`, if most documents store their ids as numbers.
     async fn guess_number(&mut self, selection: &Selection, bound: &str) -> Option<Invalid> {
-        let wait = self.deadline.saturating_duration_since(Instant::now()) / ADVICE_PART;
+        let wait = self.time_left() / ADVICE_PART;
         let sample = Box::pin(timeout(wait, self.sample_ids(selection))).await.ok()??;
         let numbers = sample.iter().filter(|document| IdBound::compares_number(document)).count();
         let detail = format!(
@@ -417,7 +417,7 @@ impl<C: ReadContext> Reader<'_, C> {
 
     /// Whether `planned` has a match, or meets a document that has the path of its check.
     async fn search(&mut self, planned: &Selection, is_thorough: bool) -> Result<Option<bool>, ForwardError> {
-        let until = Instant::now() + self.deadline.saturating_duration_since(Instant::now()) / SEARCH_PART;
+        let until = Instant::now() + self.time_left() / SEARCH_PART;
         let (mut run, mut after) = (Run { homes: self.homes_of_ids(planned)?, ..Run::new(planned) }, None);
         loop {
             let page = self.merge(&mut run, after, 1, false).await?;
