@@ -156,10 +156,14 @@ pub(super) fn parse_document_key(key: &[u8]) -> Option<(&str, Option<&str>)> {
     Some((std::str::from_utf8(id).ok()?, Some(sort).filter(|sort| !sort.is_empty())))
 }
 
+/// The id of the collection or index in a [`scoped`] key.
+pub(super) fn parse_scope(key: &[u8]) -> Option<u32> {
+    key.get(1..)?.first_chunk().copied().map(u32::from_be_bytes)
+}
+
 /// The collection of a document key.
 pub(super) fn parse_collection(key: &[u8]) -> Option<u32> {
-    let (&DOCUMENT, rest) = key.split_first()? else { return None };
-    Some(u32::from_be_bytes(*rest.first_chunk::<4>()?))
+    parse_scope(key).filter(|_| key.first() == Some(&DOCUMENT))
 }
 
 /// The number at the start of `bytes`.

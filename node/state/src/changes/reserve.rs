@@ -259,10 +259,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Installs or removes a source's reserved record. Until the end, a target's reserves have only their sizes.
     pub(crate) fn install_reserved(&mut self, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
-        let Some(collection) = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes)
-        else {
-            return Ok(());
-        };
+        let Some(collection) = keys::parse_scope(&key) else { return Ok(()) };
         let logged = keys::unscoped(&key);
         let bytes = |value: Option<&Bytes>| value.map_or(0, |value| bytes_u64(logged.len() + value.len()));
         let (old, new) = (bytes(self.overlay.get(&key)?.as_ref()), bytes(value));

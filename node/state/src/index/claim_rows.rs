@@ -138,7 +138,7 @@ impl<'a> ClaimRow<'a> {
 
     /// The storage key of that claim.
     pub(crate) fn claim_key(&self) -> Result<Bytes, StoreError> {
-        let index = self.key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+        let index = keys::parse_scope(self.key);
         let values = self.key.get(self.record.values_at as usize..self.key.len().saturating_sub(1));
         let parts = index.zip(values).zip(keys::parse_document_key(self.owner));
         let ((index, values), (partition, _)) =
@@ -259,7 +259,7 @@ impl<V: View + ?Sized> Apply<'_, V> {
 
     /// Installs or removes a source's claim row. The documents may arrive before or after it, and each keeps one row.
     pub(crate) fn install_claim_row(&mut self, key: Bytes, value: Option<&Bytes>) -> Result<(), StoreError> {
-        let id = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+        let id = keys::parse_scope(&key);
         let index = id.and_then(|id| self.shard.indexes.by_id(id)).filter(|index| self.has_claim_rows(index));
         let Some(index) = index.cloned() else { return Ok(()) };
         if let Some(old) = self.overlay.get(&key)? {

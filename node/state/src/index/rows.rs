@@ -74,7 +74,7 @@ pub(crate) struct RowOwner {
 
 pub(crate) fn owner_of_row(key: &[u8], value: &[u8]) -> Result<RowOwner, StoreError> {
     let row = RowRecord::decode(value).map_err(|error| damaged("index row", &error))?;
-    let index = key.get(1..).and_then(<[u8]>::first_chunk).copied().map(u32::from_be_bytes);
+    let index = keys::parse_scope(key);
     let hash = keys::parse_number(row.document(key, value));
     let (index, hash) = index.zip(hash).ok_or_else(|| damaged("index row", &"its key is too short"))?;
     Ok(RowOwner { index, hash })
