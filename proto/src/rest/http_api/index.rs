@@ -231,16 +231,9 @@ impl Index {
 
     pub fn definition(&self) -> IndexDefinition {
         let fields = self.fields.iter().map(|field| IndexField { partial: false, ..field.clone() }).collect();
-        // A router before release 0.8 names no folding, and has only this one.
-        let folding =
-            self.folding.or(self.fields.iter().any(|field| field.ignore_case).then_some(Folding::Ascii));
-        IndexDefinition {
-            fields,
-            unique: self.unique,
-            scope: self.scope,
-            condition: self.condition.clone(),
-            folding,
-        }
+        let (condition, folding) = (self.condition.clone(), self.folding);
+        // A router before release 0.8 names no folding, and has only that of A-Z.
+        IndexDefinition { fields, unique: self.unique, scope: self.scope, condition, folding }.restored()
     }
 }
 
