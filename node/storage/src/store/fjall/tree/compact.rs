@@ -39,12 +39,12 @@ const BYTES_PER_TOMBSTONE: u64 = 1 << 10;
 /// A purge hurries once so many flushed memtables wait for it, before that would slow writes.
 const RUNS_PACED_MAX: usize = 16;
 
-/// Lets a tree stop or slow down its running compactions. `lsm-tree` calls it as a filter for every entry.
+/// Lets a tree stop or slow down its running compactions.
 #[derive(Clone, Default)]
 pub(super) struct CompactionControl {
     /// Once this is set, compactions fail at their next entry, so that closing the tree does not wait for them.
     pub is_closing: Arc<AtomicBool>,
-    /// Set while the compaction of a purge is paced.
+    /// Set from before the compaction of a purge until its end.
     pub pacer: Arc<AssertUnwindSafe<ArcSwapOption<PurgePacer>>>,
 }
 
@@ -54,13 +54,19 @@ impl Factory for CompactionControl {
     }
 
     fn make_filter(&self, _: &Context) -> Box<dyn CompactionFilter> {
-        Box::new(self.clone())
+        Box::new(Running { is_closing: Arc::clone(&self.is_closing), pacer: self.pacer.load_full() })
     }
 }
 
-impl CompactionFilter for CompactionControl {
+/// Controls one compaction. `lsm-tree` calls it as a filter for every entry.
+struct Running {
+    is_closing: Arc<AtomicBool>,
+    pacer: Option<Arc<PurgePacer>>,
+}
+
+impl CompactionFilter for Running {
     fn filter_item(&mut self, item: ItemAccessor<'_>, _: &Context) -> lsm_tree::Result<Verdict> {
-        if let Some(pacer) = self.pacer.load().as_deref() {
+        if let Some(pacer) = &self.pacer {
             pacer.before_write(item.key().len() + item.value()?.len())?;
         }
         if self.is_closing.load(Relaxed) {
