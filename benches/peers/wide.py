@@ -76,10 +76,14 @@ class Trial:
         tests = [test for call in (self.calls[0], self.case.check or {}) for test in call.get("where", [])]
         self.operations = {self.calls[0]["op"], *(operator for _, operator, _ in tests)}
 
+    @property
+    def is_read(self) -> bool:
+        return self.calls[0]["op"] in READS
+
     def run(
         self, system: System, client: Client, beside: Callable[[], AbstractContextManager[object]] = ExitStack
     ) -> Cost:
-        case, is_read = self.case, self.calls[0]["op"] in READS
+        case, is_read = self.case, self.is_read
         table = system.table(case.collection, is_shared=is_read)
         system.settle()
         client.prepare(table, [self.calls[lane :: case.lanes] for lane in range(case.lanes)])
@@ -122,9 +126,14 @@ class Bench:
     def servers(self) -> Servers:
         return self.stack.enter_context(Servers(str(self.folder)))
 
-    def borough(self, name: str, binary: Path) -> Borough:
+    def borough(self, name: str, binary: Path, servers: Servers | None = None) -> Borough:
         driver = self.options.rust_driver or self.options.borough.with_name("borough-driver")
-        return Borough(name, self.servers(), self.folder, binary, driver)
+        return Borough(name, servers or self.servers(), self.folder, binary, driver)
+
+    def run_on_new_server(self, trial: Trial, interface: str) -> Cost:
+        with tempfile.TemporaryDirectory(dir=self.folder) as directory, Servers(directory) as servers:
+            system = self.borough("new", self.options.borough, servers)
+            return trial.run(system, system.clients[interface])
 
     def cases(self, factor: int = 1) -> list[Case]:
         wanted = [case for case in cases(self.options.scale * factor) if re.search(self.options.cases, case.name)]
@@ -202,6 +211,10 @@ class Bench:
             show(f"Borough's CPU ÷ that of {name}", columns, table)
 
     def growth(self) -> None:
+        """A write is timed on a new server, or it would pay for the compactions that earlier cases have made due.
+
+        Memory is measured on a server that runs every case, so that its caches are full.
+        """
         small, large = (self.borough(name, self.options.borough) for name in ("small", "large"))
         table = []
         for few, many in zip(self.cases(), self.cases(GROWTH), strict=True):
@@ -209,10 +222,19 @@ class Bench:
             second = self.trials(many)[interface]
             if (few.collection, first.calls) == (many.collection, second.calls):
                 continue
-            runs = [(first, small, small.clients[interface]), (second, large, large.clients[interface])]
             large.peak_bytes()
-            if len(costs := self.medians(runs)) == len(runs):
-                before, after = (costs[client].total(interface) for _, _, client in runs)
+            with self.reporting(few.name, interface):
+                costs: dict[Borough, list[float]] = {small: [], large: []}
+                for turn in range(self.options.rounds):
+                    for trial, system in [(first, small), (second, large)][:: -1 if turn % 2 else 1]:
+                        if trial.is_read:
+                            cost = trial.run(system, system.clients[interface])
+                        else:
+                            cost = self.run_on_new_server(trial, interface)
+                        costs[system].append(cost.total(interface))
+                if not second.is_read:
+                    second.run(large, large.clients[interface])
+                before, after = map(statistics.median, costs.values())
                 peak = large.peak_bytes()
                 verdict = self.verdict(after / before > GROWTH_MAX or peak > MEMORY_BYTES)
                 cells = [f"{before * 1e3:.0f}", f"{after * 1e3:.0f}", f"{after / before:.1f}", str(peak >> 20), verdict]
