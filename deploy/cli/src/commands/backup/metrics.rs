@@ -71,13 +71,13 @@ impl Values {
                 "last_cut_timestamp_seconds",
                 "gauge",
                 &self.last_cut_seconds,
-                "Unix time of the last stored cut",
+                "Unix time of the last stored backup",
             ),
-            ("cuts_total", "counter", &self.cuts, "Cuts stored"),
+            ("cuts_total", "counter", &self.cuts, "Backups stored"),
             ("full_total", "counter", &self.full, "Full backups finished"),
             ("failures_total", "counter", &self.failures, "Runs that failed"),
             ("records_total", "counter", &self.records, "Records read from the cluster"),
-            ("bytes_total", "counter", &self.bytes, "Compressed bytes in the stored cuts"),
+            ("bytes_total", "counter", &self.bytes, "Compressed bytes in the stored backups"),
         ];
         let lines = metrics.map(|(name, kind, value, help)| {
             metric(&format!("borough_backup_{name}"), kind, help, value.load(Relaxed))

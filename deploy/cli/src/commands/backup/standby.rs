@@ -162,7 +162,7 @@ impl Values {
         let lag =
             installed_ms.and_then(seconds_since).map_or_else(|| "+Inf".to_owned(), |lag| lag.to_string());
         let failures = self.failures.load(Relaxed);
-        metrics::metric("borough_standby_lag_seconds", "gauge", "Age of the last installed cut", lag)
+        metrics::metric("borough_standby_lag_seconds", "gauge", "Age of the last installed backup", lag)
             + &metrics::metric("borough_standby_failures_total", "counter", "Attempts that failed", failures)
     }
 }
