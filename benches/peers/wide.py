@@ -130,11 +130,6 @@ class Bench:
         driver = self.options.rust_driver or self.options.borough.with_name("borough-driver")
         return Borough(name, servers or self.servers(), self.folder, binary, driver)
 
-    def run_on_new_server(self, trial: Trial, interface: str) -> Cost:
-        with tempfile.TemporaryDirectory(dir=self.folder) as directory, Servers(directory) as servers:
-            system = self.borough("new", self.options.borough, servers)
-            return trial.run(system, system.clients[interface])
-
     def cases(self, factor: int = 1) -> list[Case]:
         wanted = [case for case in cases(self.options.scale * factor) if re.search(self.options.cases, case.name)]
         return [case for case in wanted if case.is_bulk or not (self.options.bulk or self.options.latency)]
@@ -171,6 +166,15 @@ class Bench:
             for client, all_ in costs.items()
             if len(all_) == self.options.rounds
         }
+
+    def medians_on_new_servers(self, trials: Sequence[Trial], interface: str) -> list[float]:
+        costs: list[list[float]] = [[] for _ in trials]
+        for turn in range(self.options.rounds):
+            for trial, seconds in list(zip(trials, costs, strict=True))[:: -1 if turn % 2 else 1]:
+                with tempfile.TemporaryDirectory(dir=self.folder) as directory, Servers(directory) as servers:
+                    system = self.borough("new", self.options.borough, servers)
+                    seconds.append(trial.run(system, system.clients[interface]).total(interface))
+        return list(map(statistics.median, costs))
 
     def compare(self) -> None:
         options, ours = self.options, self.borough("Borough", self.options.borough)
@@ -211,9 +215,9 @@ class Bench:
             show(f"Borough's CPU ÷ that of {name}", columns, table)
 
     def growth(self) -> None:
-        """A write is timed on a new server, or it would pay for the compactions that earlier cases have made due.
+        """Two servers run all cases. On those, a write also pays for the compactions that earlier cases have made due.
 
-        Memory is measured on a server that runs every case, so that its caches are full.
+        So its growth is taken from further runs, each on a new server.
         """
         small, large = (self.borough(name, self.options.borough) for name in ("small", "large"))
         table = []
@@ -222,28 +226,23 @@ class Bench:
             second = self.trials(many)[interface]
             if (few.collection, first.calls) == (many.collection, second.calls):
                 continue
+            runs = [(first, small, small.clients[interface]), (second, large, large.clients[interface])]
             large.peak_bytes()
-            with self.reporting(few.name, interface):
-                costs: dict[Borough, list[float]] = {small: [], large: []}
-                for turn in range(self.options.rounds):
-                    for trial, system in [(first, small), (second, large)][:: -1 if turn % 2 else 1]:
-                        if trial.is_read:
-                            cost = trial.run(system, system.clients[interface])
-                        else:
-                            cost = self.run_on_new_server(trial, interface)
-                        costs[system].append(cost.total(interface))
-                if not second.is_read:
-                    second.run(large, large.clients[interface])
-                before, after = map(statistics.median, costs.values())
-                peak = large.peak_bytes()
+            if len(costs := self.medians(runs)) < len(runs):
+                continue
+            before, after = (costs[client].total(interface) for _, _, client in runs)
+            peak, shared = large.peak_bytes(), after / before
+            with self.reporting(few.name, "new servers", interface):
+                if not first.is_read:
+                    before, after = self.medians_on_new_servers([first, second], interface)
                 verdict = self.verdict(after / before > GROWTH_MAX or peak > MEMORY_BYTES)
-                cells = [f"{before * 1e3:.0f}", f"{after * 1e3:.0f}", f"{after / before:.1f}", str(peak >> 20), verdict]
-                table.append((after / before, [f"{few.name}, {interface}", *cells]))
+                cells = [f"{before * 1e3:.0f}", f"{after * 1e3:.0f}", f"{after / before:.1f}", f"{shared:.1f}"]
+                table.append((after / before, [f"{few.name}, {interface}", *cells, str(peak >> 20), verdict]))
                 print(*table[-1][1], file=sys.stderr)
         title = (
             f"At {GROWTH} times the size, CPU may grow {GROWTH_MAX} times, and memory reach {MEMORY_BYTES >> 20} MiB"
         )
-        show(title, ["CPU, ms", "Larger", "Growth", "Server's peak, MiB", ""], table)
+        show(title, ["CPU, ms", "Larger", "Growth", "After other cases", "Server's peak, MiB", ""], table)
 
     def latency(self) -> None:
         ours, table = self.borough("Borough", self.options.borough), []
