@@ -31,7 +31,7 @@ from typing import Any
 
 sys.dont_write_bytecode = True
 
-from features.borough import MEMORY_BYTES, Borough, CommandLine, Library, Rest
+from features.borough import Borough, CommandLine, Library, Rest
 from features.cases import READS, Case, aggregate, cases
 from features.data import Json
 from features.mongodb import Mongodb
@@ -76,14 +76,10 @@ class Trial:
         tests = [test for call in (self.calls[0], self.case.check or {}) for test in call.get("where", [])]
         self.operations = {self.calls[0]["op"], *(operator for _, operator, _ in tests)}
 
-    @property
-    def is_read(self) -> bool:
-        return self.calls[0]["op"] in READS
-
     def run(
         self, system: System, client: Client, beside: Callable[[], AbstractContextManager[object]] = ExitStack
     ) -> Cost:
-        case, is_read = self.case, self.is_read
+        case, is_read = self.case, self.calls[0]["op"] in READS
         table = system.table(case.collection, is_shared=is_read)
         system.settle()
         client.prepare(table, [self.calls[lane :: case.lanes] for lane in range(case.lanes)])
@@ -126,9 +122,9 @@ class Bench:
     def servers(self) -> Servers:
         return self.stack.enter_context(Servers(str(self.folder)))
 
-    def borough(self, name: str, binary: Path, servers: Servers | None = None) -> Borough:
+    def borough(self, name: str, binary: Path) -> Borough:
         driver = self.options.rust_driver or self.options.borough.with_name("borough-driver")
-        return Borough(name, servers or self.servers(), self.folder, binary, driver)
+        return Borough(name, self.servers(), self.folder, binary, driver, self.options.default_caches)
 
     def cases(self, factor: int = 1) -> list[Case]:
         wanted = [case for case in cases(self.options.scale * factor) if re.search(self.options.cases, case.name)]
@@ -166,15 +162,6 @@ class Bench:
             for client, all_ in costs.items()
             if len(all_) == self.options.rounds
         }
-
-    def medians_on_new_servers(self, trials: Sequence[Trial], interface: str) -> list[float]:
-        costs: list[list[float]] = [[] for _ in trials]
-        for turn in range(self.options.rounds):
-            for trial, seconds in list(zip(trials, costs, strict=True))[:: -1 if turn % 2 else 1]:
-                with tempfile.TemporaryDirectory(dir=self.folder) as directory, Servers(directory) as servers:
-                    system = self.borough("new", self.options.borough, servers)
-                    seconds.append(trial.run(system, system.clients[interface]).total(interface))
-        return list(map(statistics.median, costs))
 
     def compare(self) -> None:
         options, ours = self.options, self.borough("Borough", self.options.borough)
@@ -215,10 +202,6 @@ class Bench:
             show(f"Borough's CPU ÷ that of {name}", columns, table)
 
     def growth(self) -> None:
-        """Two servers run all cases. On those, a write also pays for the compactions that earlier cases have made due.
-
-        So its growth is taken from further runs, each on a new server.
-        """
         small, large = (self.borough(name, self.options.borough) for name in ("small", "large"))
         table = []
         for few, many in zip(self.cases(), self.cases(GROWTH), strict=True):
@@ -228,21 +211,16 @@ class Bench:
                 continue
             runs = [(first, small, small.clients[interface]), (second, large, large.clients[interface])]
             large.peak_bytes()
-            if len(costs := self.medians(runs)) < len(runs):
-                continue
-            before, after = (costs[client].total(interface) for _, _, client in runs)
-            peak, shared = large.peak_bytes(), after / before
-            with self.reporting(few.name, "new servers", interface):
-                if not first.is_read:
-                    before, after = self.medians_on_new_servers([first, second], interface)
-                verdict = self.verdict(after / before > GROWTH_MAX or peak > MEMORY_BYTES)
-                cells = [f"{before * 1e3:.0f}", f"{after * 1e3:.0f}", f"{after / before:.1f}", f"{shared:.1f}"]
-                table.append((after / before, [f"{few.name}, {interface}", *cells, str(peak >> 20), verdict]))
+            if len(costs := self.medians(runs)) == len(runs):
+                before, after = (costs[client].total(interface) for _, _, client in runs)
+                peak = large.peak_bytes()
+                verdict = self.verdict(after / before > GROWTH_MAX or peak > large.memory_bytes)
+                cells = [f"{before * 1e3:.0f}", f"{after * 1e3:.0f}", f"{after / before:.1f}", str(peak >> 20), verdict]
+                table.append((after / before, [f"{few.name}, {interface}", *cells]))
                 print(*table[-1][1], file=sys.stderr)
-        title = (
-            f"At {GROWTH} times the size, CPU may grow {GROWTH_MAX} times, and memory reach {MEMORY_BYTES >> 20} MiB"
-        )
-        show(title, ["CPU, ms", "Larger", "Growth", "After other cases", "Server's peak, MiB", ""], table)
+        mebibytes = large.memory_bytes >> 20
+        title = f"At {GROWTH} times the size, CPU may grow {GROWTH_MAX} times, and memory reach {mebibytes} MiB"
+        show(title, ["CPU, ms", "Larger", "Growth", "Server's peak, MiB", ""], table)
 
     def latency(self) -> None:
         ours, table = self.borough("Borough", self.options.borough), []
@@ -342,6 +320,9 @@ def main() -> int:
         help="multiplies the collections' sizes; most have 20,000 or 100,000 documents",
     )
     parser.add_argument("--rounds", type=number(int, 1, 100), default=3, help="default: %(default)s")
+    parser.add_argument(
+        "--default-caches", action="store_true", help="let Borough size its caches for this machine, not for 2 GiB"
+    )
     mode = parser.add_mutually_exclusive_group()
     mode.add_argument(
         "--growth",

@@ -2,6 +2,7 @@
 
 import functools
 import json
+import os
 import re
 import secrets
 import time
@@ -284,16 +285,19 @@ class CommandLine(Commands):
 
 
 class Borough(System):
-    def __init__(self, name: str, servers: Servers, files: Path, binary: Path, rust_driver: Path) -> None:
+    def __init__(
+        self, name: str, servers: Servers, files: Path, binary: Path, rust_driver: Path, has_default_caches: bool
+    ) -> None:
         super().__init__(name, servers, files)
         self.binary, self.load_seconds = binary, 0.0
         self.address, self.admin, grpc = (f"127.0.0.1:{cluster.free_port()}" for _ in range(3))
         settings = {"router.listen": self.address, "admin-listen": self.admin, "listen": grpc}
-        settings |= {
-            "cache-bytes": str(CACHE_BYTES),
-            "engine-cache-bytes": str(CACHE_BYTES),
-            "router.drain-delay": "0s",
-        }
+        settings["router.drain-delay"] = "0s"
+        if has_default_caches:
+            self.memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        else:
+            self.memory_bytes = MEMORY_BYTES
+            settings |= dict.fromkeys(("cache-bytes", "engine-cache-bytes"), str(CACHE_BYTES))
         directory = Path(servers.directory, name)
         command = [
             binary,
